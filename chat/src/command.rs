@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::CustomData;
 use crate::chain::Digest;
-use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithPatch};
+use crate::change::{ChangeDedupRecord, ChangeMessage, MessagePatch, MessageWithPatch};
 use crate::conversation::{
     Blocks, ChannelMember, CleanupCommand, Departure, HistoryVisibility, InvitationId, Retention,
     Role, Usage,
@@ -13,6 +13,7 @@ use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
 use crate::message::Body;
 use crate::number::{ChangeNumber, GrantEpoch, OrderNumber, Seq, Timestamp};
+use crate::target::{MessageHeader, PatchSummary};
 
 /// A command to a conversation. `by`, `sender` and `user` were authenticated before the command was
 /// proposed. A group's own id as `by` [stands for the backend](crate::ConversationHead::is_backend),
@@ -37,6 +38,9 @@ pub enum Command {
         custom: Option<CustomData>,
         /// Whether the group is a channel.
         channel: bool,
+        /// Who chose the id, if that decides whether history may be imported. The shard stores it.
+        /// Needs feature level 2.
+        origin: Option<crate::GroupOrigin>,
     },
     /// Adds users to a group. Existing members are unaffected.
     AddMembers {
@@ -253,8 +257,14 @@ pub struct PrefetchedRows {
     /// For a message change: the record of an earlier change with the same device and change id, if
     /// any.
     pub prior_change: Option<ChangeDedupRecord>,
-    /// For a message change: the target message, if it exists.
+    /// For a message change: the target message, if it exists. It stands for the next three fields.
     pub target: Option<MessageWithPatch>,
+    /// The header of the target message.
+    pub target_header: Option<MessageHeader>,
+    /// The summary of the target's patch.
+    pub target_summary: Option<PatchSummary>,
+    /// The target's patch. It stands for its summary.
+    pub target_patch: Option<MessagePatch>,
     /// For an expiry: all messages to expire, in ascending order.
     pub expiring: Vec<MessageWithPatch>,
     /// The stored rows of

@@ -38,6 +38,7 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
 pub use admission::{Departure, InvitationId};
 pub use blocks::Blocks;
+pub use changes::missing_target_part;
 pub use channel::{ChannelHead, ChannelMember};
 pub use cleanup::{CleanupCommand, MemberHistory};
 pub use encryption::EncryptionState;
@@ -96,8 +97,8 @@ pub struct ConversationHead {
     pub retention_spans: Vec<RetentionSpan>,
     /// All messages up to this seq have expired.
     pub expired: Seq,
-    /// The group was deleted: it has no members, and all its messages are due for expiry. The head
-    /// stays, so that the id is not reused.
+    /// The conversation was deleted: it has no members, and all its messages are due for expiry. The
+    /// head stays, so that the id is not reused.
     pub deleted: bool,
     /// The end-to-end encryption state; `None` while the conversation is unencrypted.
     pub encryption: Option<EncryptionState>,
@@ -408,7 +409,10 @@ impl Conversation {
             ConversationKind::Direct { low, high } => {
                 assert!(low <= high, "the two user ids are sorted");
                 let both: BTreeSet<_> = [low, high].into_iter().collect();
-                assert!(self.members.keys().eq(both), "the two users are the members");
+                assert!(
+                    self.head.deleted || self.members.keys().eq(both),
+                    "the two users are the members"
+                );
                 assert!(last_seq > Seq(0), "a direct conversation begins with a message");
             }
             ConversationKind::Group { .. } => {
@@ -488,10 +492,8 @@ fn dispatch(
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     match command {
-        Command::CreateGroup { group, name, owner, members, history, passive, custom, channel } => {
-            let (group, name, owner, members) = (&group, &name, &owner, &members);
-            let new = NewGroup { group, name, owner, members, history, passive, custom, channel };
-            membership::create_group(state, id, at, &new, prefetched)
+        Command::CreateGroup { .. } => {
+            membership::create_group(state, id, at, &NewGroup::from_command(&command), prefetched)
         }
         Command::AddMembers { by, members, passive } => if_exists(state, |group| {
             membership::add_members(group, id, at, &by, (&members, passive), prefetched)
@@ -537,7 +539,9 @@ fn dispatch(
         Command::Import { message, sent_at } => {
             import::import(state, id, (message, sent_at), prefetched)
         }
-        Command::Change(change) => changes::apply_op(state, id, at, &change, prefetched),
+        Command::Change(change) => if_exists(state, |conversation| {
+            changes::apply_op(conversation, id, at, &change, prefetched)
+        }),
         Command::Confirm { user, device, seq, read, hidden, unreadable } => {
             if_exists(state, |conversation| {
                 let read = confirm::ReadMode::from_flags(read, hidden);

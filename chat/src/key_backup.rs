@@ -147,6 +147,10 @@ impl KeyBackupCommand {
     pub fn entry_writes(&self, state: &KeyBackupState) -> Vec<BackupEntryWrite<'_>> {
         match self {
             Self::Create { .. } | Self::Delete { .. } => Vec::new(),
+            // It will not be accepted, so the caller need not read what it would replace.
+            Self::Update { key_id, .. } if state.current.is_none_or(|it| it.key_id != *key_id) => {
+                Vec::new()
+            }
             Self::Update { entries, .. } => {
                 entries.iter().map(|(id, data)| (state.generation, id, data.as_deref())).collect()
             }

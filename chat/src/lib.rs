@@ -60,6 +60,7 @@ mod push;
 mod report;
 mod size;
 mod slot;
+mod target;
 mod unreadable;
 mod user;
 mod webhook;
@@ -79,7 +80,8 @@ pub use conversation::{
     ConversationKind, ConversationView, Cursor, Departure, EncryptionState, HistoryVisibility,
     InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, MemberHistory, MemberUnreadable,
     ReceiptSummary, ReceiptWatermarks, Retention, RetentionSpan, Role, SenderState, SeqHistogram,
-    UnreadableByMember, Usage, UsageReport, UserProgress, UserUnreadable, apply, successors,
+    UnreadableByMember, Usage, UsageReport, UserProgress, UserUnreadable, apply,
+    missing_target_part, successors,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{
@@ -94,12 +96,16 @@ pub use key_backup::{
 };
 pub use message::{Attachment, Body, Message};
 pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group_id};
-pub use name::{NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
+pub use name::{GroupOrigin, NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
 pub use number::{ChangeNumber, Epoch, GrantEpoch, OrderNumber, Seq, Timestamp};
 pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
-pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
+pub use push::{
+    DeadLetter, PushAddress, PushClaim, PushCommand, PushId, PushNotification, PushRegistration,
+    PushTarget, replace_push_claim,
+};
 pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, ReportContext, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
+pub use target::{MessageHeader, PatchSummary, TargetPart};
 pub use unreadable::{UnreadableRanges, UnreadableRangesError};
 pub use user::{
     AccountOrigin, AccountState, AccountUpdate, AddressDigest, BlockListEntry, Cleanup,

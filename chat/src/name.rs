@@ -22,6 +22,16 @@ pub struct NameClaim {
     pub at: Timestamp,
 }
 
+/// Who chose a group's id. It is not recorded for a generated id, for a group that the backend
+/// created outside an import, or below feature level 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupOrigin {
+    /// A user, who may have taken the id of a group that is yet to be imported.
+    User,
+    /// An import.
+    Import,
+}
+
 impl UserId {
     /// Returns the lowercase form, which is the key of the name's claim. Ids are ASCII.
     #[must_use]

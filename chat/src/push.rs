@@ -1,7 +1,7 @@
 //! Data types for push notifications to offline users: registrations, notifications and dead
 //! letters. The user state machine applies the commands.
 //!
-//! A notification says that there are new messages, never what they contain. The sender needs the
+//! A stored notification names the new messages, and has none of their content. The sender needs the
 //! secrets of a registration (a webhook's signing key, a private endpoint URL) in full, so they are
 //! part of the replicated state. Rows are encrypted at rest.
 
@@ -12,9 +12,10 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::hex;
-use crate::id::{DeviceId, IdError};
+use crate::id::{DeviceId, IdError, UserId};
 use crate::number::{Seq, Timestamp};
-use crate::slot::ConversationId;
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::slot::{ConversationId, SLOTS};
 
 /// The id of a push registration: 64 random bits, written as 16 lowercase hexadecimal digits. 0 is
 /// reserved for "none".
@@ -107,6 +108,43 @@ impl fmt::Debug for PushTarget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("PushTarget").field("kind", &self.kind()).finish_non_exhaustive()
     }
+}
+
+/// The SHA-256 of a device's push address: its service and its normalized token or URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct PushAddress(pub [u8; 32]);
+
+impl PushAddress {
+    /// Returns the slot of the address's [`PushClaim`].
+    pub fn slot(&self) -> u16 {
+        u16::from_be_bytes([self.0[0], self.0[1]]) % SLOTS
+    }
+}
+
+/// The latest registration of a [`PushAddress`] among all users (decision 0089).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushClaim {
+    /// The user who registered the address.
+    pub user: UserId,
+    /// Their registration, which may have ended since.
+    pub push: PushId,
+    /// When they registered it.
+    pub at: Timestamp,
+}
+
+/// Replaces the `stored` claim with `new`, where `None` is no claim. Refuses with
+/// [`Refusal::NotAllowed`] unless the stored claim is `expected`.
+pub fn replace_push_claim(
+    stored: &mut Option<PushClaim>,
+    at: Timestamp,
+    expected: Option<&PushClaim>,
+    new: Option<PushClaim>,
+) -> Outcome {
+    if stored.as_ref() != expected {
+        return Outcome::Refused(Refusal::NotAllowed);
+    }
+    *stored = new;
+    Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
 }
 
 /// A push destination and the state of its notification queue.

@@ -48,6 +48,7 @@ impl Command {
                 CleanupCommand::DeleteMessage { .. }
                 | CleanupCommand::EraseReaction { .. }
                 | CleanupCommand::CloseDirect { .. }
+                | CleanupCommand::DeleteDirect
                 | CleanupCommand::LeaveChannel { .. }
                 | CleanupCommand::RemoveDevice { .. },
             )

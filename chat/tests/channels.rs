@@ -135,6 +135,7 @@ fn create(members: BTreeSet<UserId>) -> Command {
         passive: true,
         custom: None,
         channel: true,
+        origin: None,
     }
 }
 

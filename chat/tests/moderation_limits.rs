@@ -69,6 +69,7 @@ fn revoked_invitations_are_bounded() {
         passive: true,
         custom: None,
         channel: false,
+        origin: None,
     };
     apply(&mut state, id, at, create, &rows);
     let filled = fill(|number| {

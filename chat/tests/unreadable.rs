@@ -40,6 +40,7 @@ impl Group {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         });
         for number in 1..=9 {
             let (epoch, content) = match number {

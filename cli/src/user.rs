@@ -16,3 +16,4 @@ pub(crate) mod search;
 pub(crate) mod send;
 mod session;
 pub(crate) mod tail;
+mod verification;

@@ -6,6 +6,7 @@
 
 mod expensive_inputs;
 mod floods;
+mod log_archive;
 mod slow_bodies;
 
 use std::net::SocketAddr;

@@ -184,6 +184,42 @@ fn piped_chat_delivers_every_message_once_and_in_order() {
 }
 
 #[test]
+fn short_runs_verify_a_contact_approve_a_device_and_reset_an_identity() {
+    let home = TestHome::new();
+    let cluster = TestCluster::start(&home, 1);
+    let users = ChatUsers::sign_in(&home, &cluster);
+    let chat = |device: &str, line: &str| {
+        let with = if device == "alice" { "bob" } else { "alice" };
+        users.run(device, &["chat", with], &format!("{line}\n"))
+    };
+    let run = |device: &str, line: &str| {
+        let output = chat(device, line);
+        assert!(output.status.success(), "{line}: {}", stderr(&output));
+        stdout(&output) + &stderr(&output)
+    };
+    let first_field = |output: String| output.split("  ").next().unwrap_or_default().to_owned();
+    run("bob", "/identity");
+    assert!(users.run("tablet", &["login", "bob"], "correct horse battery\n").status.success());
+    let code = first_field(run("tablet", "/identity"));
+    run("alice", "/encrypt\n/identity");
+    let number = first_field(run("bob", "/safety"));
+    let verified = run("alice", &format!("/verify {number}"));
+    assert!(verified.contains("sending is paused: bob has a device"), "{verified}");
+
+    assert_eq!(chat("bob", &format!("/approve {}", "0".repeat(24))).status.code(), Some(5));
+    run("bob", &format!("/approve {code}"));
+    assert!(run("tablet", "/identity wait").contains("this device is approved"));
+    assert_eq!(run("alice", "for approved devices"), "");
+    assert!(run("tablet", "/search approved").contains("for approved devices"));
+
+    assert!(stderr(&chat("tablet", "/identity reset")).contains("/identity reset confirm"));
+    run("tablet", "/identity reset confirm");
+    assert!(run("bob", "/identity").contains("another device has reset your identity"));
+    assert!(run("alice", "/safety").contains("the safety number with bob has changed"));
+    run("alice", "/unverify\nfor all devices");
+}
+
+#[test]
 fn nodes_cannot_read_an_encrypted_conversation() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 3);

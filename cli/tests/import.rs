@@ -176,3 +176,51 @@ fn export_and_erasure_reach_a_sender_who_is_no_member_and_nothing_is_revived() {
     assert_eq!(texts(), ["", "", "text b"]);
     assert_eq!(backend.import(&[message("guest", "new", 4)]).1["field"], "senderId");
 }
+
+#[test]
+fn ids_that_somebody_took_before_the_import_get_no_history() {
+    let home = TestHome::new();
+    let (cluster, [api]) = start_default_cluster(&home);
+    let backend = BackendClient::with_users(&cluster, api, &["ann", "bob"]);
+    cluster.run_ok(&["settings", "set", "open_registration=true"]);
+    let token = crate::data_ownership::sign_in(&backend, "ann");
+    for kind in ["group", "channel"] {
+        let body = json!({ "groupId": format!("ann-{kind}"), "kind": kind });
+        assert_eq!(backend.runtime.block_on(api.call("POST /v1/groups", &token, body)).0, 201);
+    }
+    assert_eq!(backend.runtime.block_on(api.register("squatter", "a long password")), 201);
+    // Like a group of 0.1, this one has no recorded origin.
+    backend.ok(Some("ann"), "POST /v1/groups", json!({ "groupId": "old", "members": ["bob"] }));
+    for id in ["solo", "left"] {
+        backend.ok(Some("ann"), "POST /v1/groups", json!({ "groupId": id }));
+    }
+    backend.ok(Some("ann"), "DELETE /v1/groups/left/members/ann", json!(null));
+    cluster.run_ok(&["settings", "set", "open_registration=false"]);
+
+    let group = |id: &str, members: &[&str]| json!({ "type": "group", "groupId": id, "name": "G", "members": members });
+    let from_bob = |fields| with(message("bob", "1", 1), fields);
+    let refused = [
+        (group("ann-group", &["bob", "ann"]), "groupId"),
+        (group("ann-group", &["ann"]), "groupId"),
+        (with(group("ann-channel", &["ann"]), json!({ "kind": "channel" })), "groupId"),
+        (group("old", &["bob", "ann"]), "groupId"),
+        (group("solo", &["ann", "bob"]), "groupId"),
+        (group("left", &["bob"]), "groupId"),
+        (group("squatter", &["bob"]), "groupId"),
+        (group("team", &["bob", "squatter"]), "members"),
+        (user("squatter"), "userId"),
+        (user("ann-group"), "userId"),
+        (from_bob(json!({ "groupId": "ann-group" })), "groupId"),
+        (from_bob(json!({ "groupId": "ann-channel" })), "groupId"),
+        (from_bob(json!({ "groupId": null, "receiverId": "squatter" })), "receiverId"),
+        (with(message("squatter", "1", 1), json!({ "groupId": "old" })), "senderId"),
+    ];
+    for (line, field) in refused {
+        assert_eq!(backend.import(std::slice::from_ref(&line)).1["field"], field, "{line}");
+    }
+
+    let lines = [group("old", &["ann", "bob"]), group("team", &["bob"])];
+    assert_eq!(backend.import(&lines).1["groups"], 1);
+    backend.ok(None, "POST /v1/admin/groups/team/members", json!({ "members": ["ann"] }));
+    assert_eq!(backend.import(&lines).1["skipped"], 2, "an imported group may change");
+}

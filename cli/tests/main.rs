@@ -27,6 +27,7 @@ mod command_line;
 mod completions;
 mod config_reload;
 mod damaged_tail;
+mod data_ownership;
 mod defaults;
 mod deleted_users;
 mod demo;

@@ -5,7 +5,7 @@
 //! written to a log, row, snapshot or peer RPC until the cluster is at that level, which requires
 //! every node to have reported support for it. The level never decreases.
 //!
-//! All current formats are level 1. To add a format, raise [`FeatureLevel::MAX`] and make its
+//! The formats of 0.1 are level 1. To add a format, raise [`FeatureLevel::MAX`] and make its
 //! proposer check [`ClusterConfig::level`] (decision 0018).
 
 use std::collections::BTreeMap;
@@ -26,10 +26,13 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of a cluster that was never upgraded.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
+    /// Adds claims on push addresses, the origin of a group, the deletion of a direct conversation,
+    /// and the peer request that discards uploads.
+    pub const SECOND: FeatureLevel = FeatureLevel(2);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
     /// The highest level that this build supports.
-    pub const MAX: FeatureLevel = FeatureLevel(1);
+    pub const MAX: FeatureLevel = FeatureLevel::SECOND;
 }
 
 impl fmt::Display for FeatureLevel {

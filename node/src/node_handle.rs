@@ -32,6 +32,7 @@ use shard::meta::config_watch::ClusterConfigWatch;
 use shard::routing::peers::PeerClient;
 use shard::routing::replica_status::RemoteReports;
 use shard::routing::rpc::RpcHandlers;
+use shard::state::NoOps;
 use shard::trace::MessageTracer;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -89,6 +90,7 @@ pub(crate) struct NodeHandle {
     pub(crate) watches: WatchRegistry,
     /// Users who may have pending cleanup.
     pub(crate) cleanup_hints: CleanupHints,
+    pub(crate) no_ops: NoOps,
     /// Conversations whose next expiry may have changed.
     pub(crate) retention_hints: RetentionHints,
     /// The backup service. Set once the node has joined.
@@ -133,6 +135,7 @@ impl NodeHandle {
             started_at: Instant::now(),
             push_hints: PushHints::default(),
             cleanup_hints: CleanupHints::default(),
+            no_ops: NoOps::default(),
             retention_hints: RetentionHints::default(),
             applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),

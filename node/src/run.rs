@@ -349,6 +349,7 @@ impl RunningNode {
     /// Starts the backup service, log archiving, and scrubbing of the tables and the journal.
     fn start_backups_and_scrubbing(&mut self, access: &ShardAccess, meta: &MetaClient) {
         let deps = backup::ReplicaDeps {
+            no_ops: self.node.no_ops.clone(),
             node: self.node.id,
             raft: self.node.raft.clone(),
             shards: access.shards.clone(),
@@ -513,6 +514,7 @@ impl RunningNode {
             Box::new(node.push_hints.clone()),
             Box::new(node.retention_hints.clone()),
             Box::new(node.cleanup_hints.clone()),
+            Box::new(node.no_ops.clone()),
             Box::new(node.digests.clone()),
             Box::new(node.load_sampler.clone()),
             Box::new(DeletedAssetListener::new(self.assets.clone())),

@@ -98,6 +98,15 @@ pub enum Command {
         /// Another spelling, for which the proposer found neither a user nor a group.
         unused: Option<UserId>,
     },
+    /// See [`chat::replace_push_claim`]. Needs feature level 2.
+    ReplacePushClaim {
+        /// The address, which decides the slot.
+        address: chat::PushAddress,
+        /// The claim that the proposer read.
+        expected: Option<chat::PushClaim>,
+        /// The new claim; `None` releases the address.
+        claim: Option<chat::PushClaim>,
+    },
     /// Marks the shard's outbox items as done up to and including this number.
     OutboxDone(u64),
     /// Deletes a bounded number of the shard's oldest feed events.
@@ -148,6 +157,9 @@ impl Command {
                 encode_raise_grant_epoch(*conversation, *to)
             }
             Command::ClaimName { name, unused } => encode_claim_name(name, unused.as_ref()),
+            Command::ReplacePushClaim { address, expected, claim } => {
+                push::encode_claim(*address, expected.as_ref(), claim.as_ref())
+            }
             Command::OutboxDone(up_to) => encode_outbox_done(*up_to),
             Command::TrimFeed { before } => feed::encode_trim(*before),
             Command::Webhook { id, command } => feed::encode_webhook(*id, command),
@@ -175,6 +187,7 @@ impl Command {
             | Command::ReportUsage { .. }
             | Command::RaiseGrantEpoch { .. }
             | Command::ClaimName { .. }
+            | Command::ReplacePushClaim { .. }
             | Command::OutboxDone(_)
             | Command::TrimFeed { .. }
             | Command::Webhook { .. }
@@ -221,7 +234,7 @@ impl Command {
             Command::KeyBackup { command: KeyBackupCommand::Update { entries, .. }, .. } => {
                 entries.values().any(Option::is_some)
             }
-            Command::KeyBackup { .. } => false,
+            Command::KeyBackup { .. } | Command::ReplacePushClaim { .. } => false,
             Command::ClaimName { .. } | Command::Import { .. } => true,
             Command::TrimFeed { .. } | Command::Webhook { .. } => false,
             Command::RaiseGrantEpoch { .. } | Command::OutboxDone(_) | Command::Split { .. } => {
@@ -355,6 +368,7 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
                 .then(|| convert::user("claim_name.unused", &claim.unused))
                 .transpose()?,
         }),
+        log::command::Command::ReplacePushClaim(replace) => push::claim_from_wire(&replace),
         log::command::Command::OutboxDone(done) => Ok(Command::OutboxDone(done.up_to)),
         log::command::Command::TrimFeed(trim) => {
             Ok(Command::TrimFeed { before: chat::Timestamp(trim.before_ms) })

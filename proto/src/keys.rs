@@ -26,7 +26,7 @@ mod ranges;
 
 use bytes::Bytes;
 use chat::{
-    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushId,
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushAddress, PushId,
     REPORTS_SLOT, Seq, UserId, WEBHOOK_SLOT,
 };
 use cluster_config::GroupId;
@@ -139,6 +139,8 @@ keys! {
 
     /// An entry of the index of users who have push registrations.
     PushUser, push_user, decode_push_user = [0x70 (user: &UserId)];
+    /// The claim on a device's push address: the registration that holds it.
+    PushClaim, push_claim, decode_push_claim = [0x71 (address: PushAddress)];
     /// A conversation's retention period. One short scan of this index finds the few conversations
     /// in a slot whose messages expire.
     Retention, retention, decode_retention = [0x80 (id: ConversationId)];
@@ -154,7 +156,7 @@ keys! {
     Avatar, avatar = [0xb4 (user: &UserId)];
     /// The application's data of a group. It is not in the head, which every message rewrites.
     GroupCustom, group_custom, decode_group_custom = [0xb8 (id: ConversationId)];
-    /// An entry of the index of the groups that are not deleted, by id. Its value is empty.
+    /// An entry of the index of the groups that are not deleted, by id, with the group's origin.
     GroupName, group_name, decode_group_name = [0xb9 (group: &UserId)];
     /// All webhooks of the event feed.
     Webhooks, webhooks = WEBHOOK_SLOT [0xc0];

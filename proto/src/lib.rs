@@ -29,6 +29,7 @@
 //!
 //! * Decoding is strict and never panics. A [`DecodeError`] names the invalid field.
 //! * Outside JSON is parsed only through [`json`], which bounds its depth.
+//! * MLS messages pass the limits in [`mls`] before a library decodes them.
 
 #[cfg(test)]
 mod arbitrary;
@@ -46,12 +47,14 @@ pub mod frames;
 pub mod json;
 pub mod keys;
 pub mod log;
+pub mod mls;
 mod outcome;
 pub mod peer;
 pub mod problem;
 pub mod row;
 pub mod rows;
 mod status;
+pub mod text;
 pub mod time;
 mod unreadable;
 mod wire;
@@ -65,8 +68,9 @@ pub use destination::Destination;
 pub use entry::{decode_entry, encode_entry};
 pub use error::DecodeError;
 pub use outcome::{
-    CommandResponse, decode_command_response, decode_outcome, decode_receipt_responses,
-    encode_moved, encode_outcome, encode_receipt_responses,
+    CommandResponse, decode_command_response, decode_cost, decode_outcome,
+    decode_receipt_responses, encode_moved, encode_outcome, encode_outcome_with_cost,
+    encode_receipt_responses,
 };
 pub use problem::{Problem, ProblemCode};
 pub use status::DeliveryStatus;

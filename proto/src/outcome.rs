@@ -1,6 +1,8 @@
 //! Encoding of the state machine's response to a command. The leader returns it over the forward
 //! lane to the node that forwarded the command.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use chat::{ChangeNumber, CommitInfo, Conflict, OrderNumber, Outcome, Refusal, Seq, Timestamp};
 use prost::Message as _;
@@ -10,6 +12,12 @@ use crate::log::{self, outcome::Outcome as Wire};
 
 /// Encodes an outcome.
 pub fn encode_outcome(outcome: &Outcome) -> Bytes {
+    encode_outcome_with_cost(outcome, Duration::ZERO)
+}
+
+/// Encodes an outcome, and the CPU time that its proposer is charged for applying the command.
+pub fn encode_outcome_with_cost(outcome: &Outcome, cost: Duration) -> Bytes {
+    let cost_ns = u64::try_from(cost.as_nanos()).unwrap_or(u64::MAX);
     let wire = match outcome {
         Outcome::Accepted(commit_info) => Wire::Accepted(accepted_to_wire(commit_info)),
         Outcome::Duplicate(commit_info) => Wire::Duplicate(accepted_to_wire(commit_info)),
@@ -21,7 +29,12 @@ pub fn encode_outcome(outcome: &Outcome) -> Bytes {
             Wire::Conflict(log::Refusal { code: conflict.code().to_owned(), number: 0 })
         }
     };
-    log::Outcome { outcome: Some(wire) }.encode_to_vec().into()
+    log::Outcome { outcome: Some(wire), cost_ns }.encode_to_vec().into()
+}
+
+/// Returns the cost in the response to one command: zero if it has none, or is malformed.
+pub fn decode_cost(bytes: &[u8]) -> Duration {
+    Duration::from_nanos(log::Outcome::decode(bytes).map_or(0, |outcome| outcome.cost_ns))
 }
 
 /// The state machine's response to one command.
@@ -35,7 +48,7 @@ pub enum CommandResponse {
 
 /// Encodes [`CommandResponse::Moved`].
 pub fn encode_moved() -> Bytes {
-    log::Outcome { outcome: Some(Wire::Moved(log::Moved {})) }.encode_to_vec().into()
+    log::Outcome { outcome: Some(Wire::Moved(log::Moved {})), cost_ns: 0 }.encode_to_vec().into()
 }
 
 /// Decodes the response to a command.
@@ -55,14 +68,18 @@ pub fn encode_receipt_responses(outcomes: Vec<Bytes>) -> Bytes {
     log::ReceiptOutcomes { outcomes }.encode_to_vec().into()
 }
 
-/// Decodes the response to [`Command::Receipts`](crate::Command::Receipts): one for each receipt.
+/// Decodes the response to [`Command::Receipts`](crate::Command::Receipts): one for each receipt,
+/// with its cost.
 ///
 /// # Errors
 /// As [`decode_command_response`].
-pub fn decode_receipt_responses(bytes: Bytes) -> Result<Vec<CommandResponse>, DecodeError> {
+pub fn decode_receipt_responses(
+    bytes: Bytes,
+) -> Result<Vec<(CommandResponse, Duration)>, DecodeError> {
     let decoded =
         log::ReceiptOutcomes::decode(bytes).map_err(DecodeError::for_field("outcomes"))?;
-    decoded.outcomes.iter().map(|outcome| decode_command_response(outcome)).collect()
+    let decode = |outcome: &Bytes| Ok((decode_command_response(outcome)?, decode_cost(outcome)));
+    decoded.outcomes.iter().map(decode).collect()
 }
 
 /// Decodes a response that must be an outcome.
@@ -164,7 +181,7 @@ mod tests {
     #[test]
     fn unknown_code_is_named_in_the_error() {
         let wire = Wire::Refused(log::Refusal { code: "from_the_future".into(), number: 0 });
-        let bytes = log::Outcome { outcome: Some(wire) }.encode_to_vec();
+        let bytes = log::Outcome { outcome: Some(wire), cost_ns: 0 }.encode_to_vec();
         let error = decode_outcome(&bytes).expect_err("the code is unknown");
         assert_eq!(error.field, "outcome.refused");
         assert!(error.reason.contains("from_the_future"), "{error}");

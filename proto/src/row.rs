@@ -9,6 +9,7 @@ mod conversation;
 pub(crate) mod feed;
 mod group;
 mod group_custom;
+mod group_name;
 mod key_backup;
 mod message;
 mod moderation;
@@ -37,6 +38,8 @@ pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
 };
 pub use group_custom::{decode_group_custom, encode_group_custom};
+pub use group_name::{decode_group_name, encode_group_name};
+pub(crate) use group_name::{group_origin_from_wire, group_origin_to_wire};
 pub(crate) use key_backup::{backup_key_from_wire, backup_key_to_wire};
 pub use key_backup::{decode_key_backup, encode_key_backup};
 pub use message::{decode_message, decode_message_ref, encode_message, encode_message_ref};
@@ -50,11 +53,13 @@ pub(crate) use moderation::{
     list_block_from_wire, list_block_to_wire, report_from_wire, report_to_wire,
 };
 pub use push::{
-    decode_dead_letter, decode_push_mark, decode_push_notification, decode_push_registration,
-    decode_push_user, encode_dead_letter, encode_push_mark, encode_push_notification,
-    encode_push_registration, encode_push_user,
+    decode_dead_letter, decode_push_claim, decode_push_mark, decode_push_notification,
+    decode_push_registration, decode_push_user, encode_dead_letter, encode_push_claim,
+    encode_push_mark, encode_push_notification, encode_push_registration, encode_push_user,
 };
-pub(crate) use push::{push_target_from_wire, push_target_to_wire};
+pub(crate) use push::{
+    push_claim_from_wire, push_claim_to_wire, push_target_from_wire, push_target_to_wire,
+};
 pub use receipts::{decode_receipts, encode_receipts};
 pub use scrub::{ScrubProgress, decode_scrub, encode_scrub};
 pub use usage::{decode_usage, decode_usage_report, encode_usage, encode_usage_report};

@@ -141,6 +141,19 @@ fn parse_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<Url, E
     }
 }
 
+/// Returns one spelling for URLs that differ only in the case of scheme and host, a default port,
+/// dot segments (RFC 3986, 6.2), a fragment, an empty query, or a dot after the host.
+///
+/// # Errors
+/// [`Error::InvalidUrl`] if the URL is malformed.
+pub fn normalize_url(url: &str) -> Result<String, Error> {
+    let url = parse_url(url, true, true)?;
+    let host = url.host_str().unwrap_or_default().trim_end_matches('.');
+    let port = url.port_or_known_default().unwrap_or_default();
+    let query = url.query().unwrap_or_default();
+    Ok(format!("{}://{host}:{port}{}?{query}", url.scheme(), url.path()))
+}
+
 /// Returns the origin of a URL (scheme, host and port) as browsers serialize it.
 ///
 /// # Errors

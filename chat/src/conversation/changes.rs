@@ -17,20 +17,21 @@
 use std::sync::Arc;
 
 use super::blocks::check_not_blocked;
-use super::{Conversation, ConversationKind, Role, outcome_only, refused};
+use super::{Conversation, ConversationKind, Role, channel, outcome_only};
 use crate::chain::Digest;
 use crate::change::{
     Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp, MessagePatch,
-    MessageWithPatch, MetadataEdit, Reaction,
+    MetadataEdit, Reaction,
 };
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::limits::{EDITS_MAX, REACTIONS_MAX};
 use crate::message::{Body, Message};
-use crate::number::Timestamp;
+use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
+use crate::target::{PatchSummary, TargetPart};
 
 /// Creates a change with the next change number and advances the head.
 pub(super) fn append_change(
@@ -59,125 +60,155 @@ pub(super) fn change_info(change: &Change) -> CommitInfo {
     CommitInfo { seq, at: change.at, change: change.number, ..CommitInfo::default() }
 }
 
+/// Why the checks of a change did not pass.
+enum Stop {
+    /// It is a duplicate or a conflict, or it is refused.
+    Decided(Outcome),
+    /// The next check needs this part of the target.
+    Missing(TargetPart),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Self {
+        Self::Decided(Outcome::Refused(refusal))
+    }
+}
+
+impl From<TargetPart> for Stop {
+    fn from(part: TargetPart) -> Self {
+        Self::Missing(part)
+    }
+}
+
+/// Returns the next part of the target that must be added to `prefetched` before `command` is
+/// applied, or `None` if it has enough. A part is asked for only if the target exists.
+///
+/// `prefetched` must have all other rows of the command. `conversation` is left as it was.
+pub fn missing_target_part(
+    conversation: &mut Conversation,
+    command: &ChangeMessage,
+    prefetched: &PrefetchedRows,
+) -> Option<TargetPart> {
+    match channel::with_members(conversation, prefetched, |it| check(it, command, prefetched)) {
+        Err(Stop::Decided(_)) => None,
+        Err(Stop::Missing(part)) => Some(part),
+        Ok(()) if matches!(command.op, MessageOp::React(_)) => {
+            prefetched.patch().is_none().then_some(TargetPart::Patch)
+        }
+        Ok(()) => prefetched.target.is_none().then_some(TargetPart::Whole),
+    }
+}
+
 pub(super) fn apply_op(
-    conversation: &mut Option<Conversation>,
+    conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
     command: &ChangeMessage,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    let digest = Digest::from_op(command.seq, &command.op);
-    if let Some(prior) = &prefetched.prior_change {
-        return outcome_only(duplicate_or_conflict(
-            command,
-            prior,
-            digest,
-            prefetched.target.as_ref(),
-        ));
+    match check(conversation, command, prefetched) {
+        Ok(()) => {}
+        Err(Stop::Decided(outcome)) => return outcome_only(outcome),
+        Err(Stop::Missing(part)) => unreachable!("the caller prefetches the target's {part:?}"),
     }
-    let Some(conversation) = conversation else {
-        return refused(Refusal::NoSuchConversation);
-    };
-    let target = match find_target(conversation, command, prefetched) {
-        Ok(target) => target,
-        Err(refusal) => return refused(refusal),
-    };
-    if command.op == MessageOp::Delete
-        && let Some(duplicate) = earlier_deletion(conversation, target)
-    {
-        return duplicate;
-    }
-    match check_op(conversation, command, target)
-        .and_then(|()| check_encrypted_op(conversation, command, target))
-    {
-        Ok(()) => accept(conversation, id, at, (&command.by, &command.op), target, Some(digest)),
-        Err(refusal) => refused(refusal),
-    }
+    let digest = Some(Digest::from_op(command.seq, &command.op));
+    let ChangeMessage { by, seq, op, .. } = command;
+    accept(conversation, id, at, CheckedChange { by, seq: *seq, op, digest }, prefetched)
 }
 
-/// The result of deleting `target` again, or `None` if it is not deleted.
-pub(super) fn earlier_deletion(
+/// The outcome of deleting message `seq` again after `change` has deleted it.
+pub(super) fn repeated_deletion(
     conversation: &Conversation,
-    target: &MessageWithPatch,
-) -> Option<ApplyResult> {
-    let (seq, at, change) = (target.message.seq, conversation.head.last_at, target.patch.deleted?);
-    Some(outcome_only(Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })))
+    seq: Seq,
+    change: ChangeNumber,
+) -> Outcome {
+    let at = conversation.head.last_at;
+    Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })
 }
 
 /// The digest of an edit's text. `None` for other changes, and once the message's salt is erased.
-fn text_digest(op: &MessageOp, message: &Message) -> Option<Digest> {
-    match op {
-        MessageOp::Edit(edit) if message.erased.is_none() => {
-            Some(Digest::from_edit(edit, &message.body.salt))
-        }
-        MessageOp::Edit(_) | MessageOp::Delete | MessageOp::React(_) => None,
-    }
+fn text_digest(op: &MessageOp, prefetched: &PrefetchedRows) -> Result<Option<Digest>, TargetPart> {
+    let MessageOp::Edit(edit) = op else { return Ok(None) };
+    Ok(prefetched.header()?.salt.map(|salt| Digest::from_edit(edit, &salt)))
 }
 
 fn duplicate_or_conflict(
     command: &ChangeMessage,
     prior: &ChangeDedupRecord,
-    digest: Digest,
-    target: Option<&MessageWithPatch>,
-) -> Outcome {
-    let text = target.and_then(|target| text_digest(&command.op, &target.message));
-    if prior.digest != digest || (text.is_some() && text != prior.text_digest) {
-        return Outcome::Conflict(Conflict::ChangeIdUsed);
+    prefetched: &PrefetchedRows,
+) -> Result<Outcome, TargetPart> {
+    if prior.digest != Digest::from_op(command.seq, &command.op)
+        || text_digest(&command.op, prefetched)?.is_some_and(|text| Some(text) != prior.text_digest)
+    {
+        return Ok(Outcome::Conflict(Conflict::ChangeIdUsed));
     }
-    let (seq, at, change) = (command.seq, prior.at, prior.number);
-    Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })
+    Ok(Outcome::Duplicate(CommitInfo {
+        seq: command.seq,
+        at: prior.at,
+        change: prior.number,
+        ..CommitInfo::default()
+    }))
 }
 
-fn find_target<'a>(
+fn check(
     conversation: &Conversation,
     command: &ChangeMessage,
-    prefetched: &'a PrefetchedRows,
-) -> Result<&'a MessageWithPatch, Refusal> {
+    prefetched: &PrefetchedRows,
+) -> Result<(), Stop> {
+    if let Some(prior) = &prefetched.prior_change {
+        return Err(Stop::Decided(duplicate_or_conflict(command, prior, prefetched)?));
+    }
+    let is_deletion = command.op == MessageOp::Delete;
     conversation.check_member(&command.by)?;
-    if command.op != MessageOp::Delete {
+    if !is_deletion {
         check_not_blocked(conversation, &command.by, prefetched)?;
     }
     conversation.check_visible(&command.by, command.seq)?;
-    let target = prefetched.target.as_ref().expect("every message up to last_seq is stored");
-    assert_eq!(target.message.seq, command.seq, "the caller prefetched the right message");
-    Ok(target)
+    let patch = prefetched.summary()?;
+    match patch.deleted {
+        Some(change) if is_deletion => {
+            return Err(Stop::Decided(repeated_deletion(conversation, command.seq, change)));
+        }
+        Some(_) => return Err(Refusal::MessageDeleted.into()),
+        None => {}
+    }
+    if !is_deletion && conversation.is_closed_for(&command.by) {
+        return Err(Refusal::UserDeleted.into());
+    }
+    check_op(conversation, command, &patch, prefetched)?;
+    check_encrypted_op(conversation, command, prefetched)
 }
 
 fn check_op(
     conversation: &Conversation,
     command: &ChangeMessage,
-    target: &MessageWithPatch,
-) -> Result<(), Refusal> {
-    let patch = &target.patch;
-    if patch.deleted.is_some() {
-        return Err(Refusal::MessageDeleted);
-    }
-    if command.op != MessageOp::Delete && conversation.is_closed_for(&command.by) {
-        return Err(Refusal::UserDeleted);
-    }
-    let own = target.message.sender == command.by;
-    match &command.op {
-        MessageOp::Edit(_) if !own => Err(Refusal::NotAllowed),
+    patch: &PatchSummary,
+    prefetched: &PrefetchedRows,
+) -> Result<(), Stop> {
+    let by = &command.by;
+    let checked = match &command.op {
+        MessageOp::Edit(_) if prefetched.header()?.sender != *by => Err(Refusal::NotAllowed),
         // Otherwise a user could put their own words into a notice from the application.
         MessageOp::Edit(_)
-            if target.message.body.system && command.device != DeviceId::backend(&command.by) =>
+            if prefetched.header()?.is_system && command.device != DeviceId::backend(by) =>
         {
             Err(Refusal::NotAllowed)
         }
-        MessageOp::Edit(_) if patch.edits.len() >= EDITS_MAX => {
+        MessageOp::Edit(_) if patch.edit_count >= EDITS_MAX => {
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
-        MessageOp::Edit(_) => conversation.check_may_post(&command.by),
-        MessageOp::Delete if own || may_delete(conversation, &command.by) => Ok(()),
+        MessageOp::Edit(_) => conversation.check_may_post(by),
+        MessageOp::Delete if may_delete(conversation, by) => Ok(()),
+        MessageOp::Delete if prefetched.header()?.sender == *by => Ok(()),
         MessageOp::Delete => Err(Refusal::NotAllowed),
-        MessageOp::React(reaction) => {
-            let is_new = !reaction.is_empty() && !patch.reactions.contains_key(&command.by);
-            match is_new && patch.reactions.len() >= REACTIONS_MAX {
-                true => Err(Refusal::TooManyReactions { limit: REACTIONS_MAX as u64 }),
-                false => Ok(()),
+        MessageOp::React(reaction) => match &patch.only_reactors {
+            Some(users) if !reaction.is_empty() && !users.contains(by) => {
+                Err(Refusal::TooManyReactions { limit: REACTIONS_MAX as u64 })
             }
-        }
-    }
+            _ => Ok(()),
+        },
+    };
+    Ok(checked?)
 }
 
 /// Refuses plaintext edits and reactions in an encrypted conversation. Also refuses to delete a
@@ -185,14 +216,14 @@ fn check_op(
 fn check_encrypted_op(
     conversation: &Conversation,
     command: &ChangeMessage,
-    target: &MessageWithPatch,
-) -> Result<(), Refusal> {
+    prefetched: &PrefetchedRows,
+) -> Result<(), Stop> {
     match &command.op {
         _ if conversation.head.encryption.is_none() => Ok(()),
-        MessageOp::Delete if target.message.body.handshake().is_some() => Err(Refusal::NotAllowed),
+        MessageOp::Delete if prefetched.header()?.is_handshake => Err(Refusal::NotAllowed.into()),
         MessageOp::Delete => Ok(()),
         MessageOp::React(reaction) if reaction.is_empty() => Ok(()),
-        MessageOp::Edit(_) | MessageOp::React(_) => Err(Refusal::EncryptedOnly),
+        MessageOp::Edit(_) | MessageOp::React(_) => Err(Refusal::EncryptedOnly.into()),
     }
 }
 
@@ -201,20 +232,34 @@ fn may_delete(conversation: &Conversation, by: &UserId) -> bool {
     matches!(conversation.head.kind, ConversationKind::Group { .. }) && role >= Some(Role::Admin)
 }
 
-/// Records a change that has passed all checks. Without a `digest` it gets no deduplication record.
+/// A change that has passed all checks.
+#[derive(Clone, Copy)]
+pub(super) struct CheckedChange<'a> {
+    pub(super) by: &'a UserId,
+    pub(super) seq: Seq,
+    pub(super) op: &'a MessageOp,
+    /// Without a digest, the change gets no deduplication record.
+    pub(super) digest: Option<Digest>,
+}
+
+/// Records a change. A reaction needs only the target's patch, and any other change all of it.
 pub(super) fn accept(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    (by, op): (&UserId, &MessageOp),
-    target: &MessageWithPatch,
-    digest: Option<Digest>,
+    checked: CheckedChange<'_>,
+    prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    let seq = target.message.seq;
+    let CheckedChange { by, seq, op, digest } = checked;
+    let mut patch = prefetched.patch().expect("the caller prefetched the patch").clone();
+    let message = || {
+        let target = prefetched.target.as_ref().filter(|target| target.message.seq == seq);
+        &target.expect("the caller prefetched the right message").message
+    };
     let kind = match op {
         MessageOp::Edit(edit) => {
-            let text = edit.text.as_ref().or(target.patch.text.as_ref());
-            let text = Some(text.unwrap_or(&target.message.body.text).clone());
+            let text = edit.text.as_ref().or(patch.text.as_ref());
+            let text = Some(text.unwrap_or(&message().body.text).clone());
             let mut metadata = edit.metadata.clone();
             if let Some(mentions) = &mut metadata.mentions {
                 mentions.retain(|user| conversation.is_member(user));
@@ -225,13 +270,12 @@ pub(super) fn accept(
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
     let change = append_change(conversation, id, at, by, kind);
-    let mut patch = target.patch.clone();
     let erased_edits = match op {
         MessageOp::Delete => patch.edits.clone(),
         MessageOp::Edit(_) | MessageOp::React(_) => Vec::new(),
     };
     update_patch(&mut patch, &change);
-    let text = text_digest(op, &target.message);
+    let text = text_digest(op, prefetched).expect("an edit has its message");
     let dedup = digest.map(|digest| ChangeDedupRecord {
         number: change.number,
         at: change.at,
@@ -241,7 +285,7 @@ pub(super) fn accept(
     let writes = ChangeWriteSet {
         change: Arc::clone(&change),
         dedup,
-        erased_message: patch.deleted.map(|_| Arc::new(erase(&target.message))),
+        erased_message: patch.deleted.map(|_| Arc::new(erase(message()))),
         patch: Some(patch),
         erased_edits,
     };

@@ -179,6 +179,22 @@ pub(super) fn load_members(
     Some(user.clone())
 }
 
+/// Calls `read` on the conversation as a command sees it: with a channel's prefetched members.
+pub(super) fn with_members<T>(
+    conversation: &mut Conversation,
+    prefetched: &PrefetchedRows,
+    read: impl FnOnce(&Conversation) -> T,
+) -> T {
+    if !conversation.head.is_channel() || conversation.head.deleted {
+        return read(conversation);
+    }
+    let members = prefetched.channel_members.iter();
+    conversation.members.extend(members.map(|(user, row)| (user.clone(), row.member)));
+    let result = read(conversation);
+    conversation.members.retain(|_, member| is_owner_or_admin(member));
+    result
+}
+
 /// Takes the ordinary members out of a channel after a command, and lists the member rows that the
 /// command changed. `usage_of` is the result of [`load_members`].
 pub(super) fn unload_members(

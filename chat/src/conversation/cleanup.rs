@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::changes::CheckedChange;
 use super::progress::{Progress, UserProgress};
 use super::{
     Conversation, ConversationKind, Cursor, SenderState, UserUnreadable, changes, channel,
-    head_info, outcome_only, refused,
+    head_info, membership, outcome_only, refused,
 };
-use crate::change::{MessageOp, MessageWithPatch};
+use crate::change::MessageOp;
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, WriteSet};
 use crate::id::{DeviceId, UserId};
@@ -44,6 +45,9 @@ pub enum CleanupCommand {
         /// The deleted user.
         user: UserId,
     },
+    /// Deletes a direct conversation for good, as [`Command::DeleteGroup`](crate::Command::DeleteGroup)
+    /// does a group. Needs feature level 2.
+    DeleteDirect,
     /// Removes a deleted user from a channel, even if it then has no owner.
     LeaveChannel {
         /// The deleted user.
@@ -73,10 +77,12 @@ pub enum CleanupCommand {
 
 impl CleanupCommand {
     /// Returns the message to prefetch as [`PrefetchedRows::target`], if any.
+    /// [`Self::EraseReaction`] needs only its patch, and a deletion that is refused also its header.
     pub fn target(&self) -> Option<Seq> {
         match self {
             Self::DeleteMessage { seq } | Self::EraseReaction { seq, .. } => Some(*seq),
             Self::CloseDirect { .. }
+            | Self::DeleteDirect
             | Self::LeaveChannel { .. }
             | Self::PurgeMembers { .. }
             | Self::RemoveDevice { .. } => None,
@@ -144,31 +150,36 @@ pub(super) fn apply(
     command: CleanupCommand,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    match (command, &prefetched.target) {
+    match (command, prefetched.patch()) {
         (CleanupCommand::DeleteMessage { .. } | CleanupCommand::EraseReaction { .. }, None) => {
             refused(Refusal::NoSuchMessage)
         }
-        (CleanupCommand::DeleteMessage { .. }, Some(target)) => {
-            delete_message(conversation, id, at, target)
+        (CleanupCommand::DeleteMessage { seq }, Some(_)) => {
+            delete_message(conversation, id, at, seq, prefetched)
         }
         (CleanupCommand::EraseReaction { change, .. }, Some(_))
             if change == ChangeNumber(0) || change > conversation.head.last_change =>
         {
             refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) })
         }
-        (CleanupCommand::EraseReaction { user, seq, change }, Some(target)) => {
+        (CleanupCommand::EraseReaction { user, seq, change }, Some(patch)) => {
             // An expiry earlier in the batch may have dropped the patch.
-            let is_current =
-                seq > conversation.head.expired && target.patch.reactions.contains_key(&user);
+            let is_current = seq > conversation.head.expired && patch.reactions.contains_key(&user);
             let removal = MessageOp::React(String::new());
+            let removal = CheckedChange { by: &user, seq, op: &removal, digest: None };
             let mut applied = match is_current {
-                true => changes::accept(conversation, id, at, (&user, &removal), target, None),
+                true => changes::accept(conversation, id, at, removal, prefetched),
                 false => no_op(conversation),
             };
             applied.writes.erased_reaction = Some(change);
             applied
         }
         (CleanupCommand::CloseDirect { user }, _) => close_direct(conversation, user),
+        (CleanupCommand::DeleteDirect, _) => match conversation.head.kind {
+            ConversationKind::Group { .. } => refused(Refusal::NotAllowed),
+            ConversationKind::Direct { .. } if conversation.head.deleted => no_op(conversation),
+            ConversationKind::Direct { .. } => membership::delete(conversation, id),
+        },
         (CleanupCommand::LeaveChannel { user }, _) => {
             channel::remove_deleted_user(conversation, id, at, &user)
         }
@@ -191,20 +202,22 @@ fn delete_message(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    target: &MessageWithPatch,
+    seq: Seq,
+    prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    let message = &target.message;
-    if message.seq <= conversation.head.expired {
+    if seq <= conversation.head.expired {
         return refused(Refusal::MessageExpired);
     }
-    if let Some(duplicate) = changes::earlier_deletion(conversation, target) {
-        return duplicate;
+    if let Some(change) = prefetched.patch().and_then(|patch| patch.deleted) {
+        return outcome_only(changes::repeated_deletion(conversation, seq, change));
     }
+    let header = prefetched.header().expect("the caller prefetched the header");
     // Devices that were offline need every MLS handshake to catch up.
-    if message.body.handshake().is_some() {
+    if header.is_handshake {
         return refused(Refusal::NotAllowed);
     }
-    changes::accept(conversation, id, at, (&message.sender, &MessageOp::Delete), target, None)
+    let deletion = CheckedChange { by: &header.sender, seq, op: &MessageOp::Delete, digest: None };
+    changes::accept(conversation, id, at, deletion, prefetched)
 }
 
 fn close_direct(conversation: &mut Conversation, user: UserId) -> ApplyResult {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::CustomData;
 use crate::change::{Change, ChangeKind, ChangeWriteSet};
-use crate::command::PrefetchedRows;
+use crate::command::{Command, PrefetchedRows};
 use crate::event::{ApplyResult, Event, ListTarget, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
 use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
@@ -35,6 +35,36 @@ pub(super) struct NewGroup<'a> {
     pub(super) passive: bool,
     pub(super) custom: Option<CustomData>,
     pub(super) channel: bool,
+}
+
+impl<'a> NewGroup<'a> {
+    /// Borrows the arguments of a [`Command::CreateGroup`].
+    pub(super) fn from_command(command: &'a Command) -> Self {
+        let Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive,
+            custom,
+            channel,
+            ..
+        } = command
+        else {
+            unreachable!("the caller matched the command")
+        };
+        Self {
+            group,
+            name,
+            owner,
+            members,
+            history: *history,
+            passive: *passive,
+            custom: custom.clone(),
+            channel: *channel,
+        }
+    }
 }
 
 pub(super) fn create_group(
@@ -218,9 +248,17 @@ pub(super) fn delete_group(
     if let Err(refusal) = authorize(conversation, by, Role::Owner) {
         return refused(refusal);
     }
+    let mut applied = delete(conversation, id);
+    applied.writes.group_custom = CustomData::parse("{}").ok();
+    applied
+}
+
+/// Removes all members of a conversation of any kind, and makes all its messages due for expiry.
+pub(super) fn delete(conversation: &mut Conversation, id: ConversationId) -> ApplyResult {
     let members: BTreeSet<_> = std::mem::take(&mut conversation.members).into_keys().collect();
     conversation.progress.members_changed(&conversation.members);
     conversation.head.deleted = true;
+    conversation.head.retention_spans.clear();
     if let ConversationKind::Group { name, .. } = &mut conversation.head.kind {
         name.clear();
     }
@@ -230,13 +268,7 @@ pub(super) fn delete_group(
         outcome: Outcome::Accepted(head_info(&conversation.head)),
         outbox: members.iter().filter(|_| !is_channel).map(remove).collect(),
         event: Some(Event::GroupDeleted { members: members.clone() }),
-        writes: WriteSet {
-            head: true,
-            retention: true,
-            members,
-            group_custom: CustomData::parse("{}").ok(),
-            ..WriteSet::default()
-        },
+        writes: WriteSet { head: true, retention: true, members, ..WriteSet::default() },
     }
 }
 

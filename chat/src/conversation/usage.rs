@@ -194,6 +194,7 @@ mod tests {
             passive: true,
             custom: None,
             channel: false,
+            origin: None,
         });
         let invitation = InvitationId { expires_at: Timestamp(2), change: ChangeNumber(0) };
         let accept =

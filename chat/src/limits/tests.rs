@@ -43,6 +43,7 @@ fn create(others: usize) -> Command {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     }
 }
 

@@ -313,6 +313,7 @@ impl World {
                 passive: false,
                 custom: None,
                 channel: false,
+                origin: None,
             },
         )
     }

@@ -107,9 +107,10 @@ pub fn size() -> (usize, usize) {
     }
 }
 
-/// Replaces the characters of untrusted text that could control the terminal with spaces.
+/// Replaces the characters of untrusted text that could control the terminal with spaces, and cuts
+/// the grapheme clusters that it would be slow to draw.
 pub fn sanitize(text: &str) -> String {
-    text.chars().map(|c| if is_terminal_control(c) { ' ' } else { c }).collect()
+    proto::text::limit_graphemes(text.replace(is_terminal_control, " "))
 }
 
 /// Returns whether `c` is a control character or a bidirectional formatting character, which can
@@ -172,6 +173,11 @@ mod tests {
         );
         assert_eq!(truncate_to_width("abcdef", 4), "abc…");
         assert_eq!(truncate_to_width("äöü", 3), "äöü");
+    }
+
+    #[test]
+    fn a_cell_holds_a_bounded_number_of_marks() {
+        assert_eq!(sanitize(&format!("a{}", "\u{301}\u{316}".repeat(16_000))).chars().count(), 32);
     }
 
     #[test]

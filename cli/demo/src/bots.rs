@@ -231,6 +231,7 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::Presence { .. }
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
+            | ClientEvent::VerificationChanged { .. }
             | ClientEvent::MessagesRestored { .. }
             | ClientEvent::KeyBackupStopped
             | ClientEvent::Partial(_)

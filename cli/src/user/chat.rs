@@ -21,7 +21,7 @@ use std::{path::Path, time::Duration};
 
 use chat::ConversationId;
 use client::{
-    Client, Inbox, Recipient, StartError,
+    Client, IdentityError, Inbox, Recipient, StartError,
     store::{OutboxMessage, SqliteStore, Store as _, StoreError, StoreOwner},
 };
 use common::context::{self, ClientProfile};
@@ -34,6 +34,8 @@ use crate::user::session::run_saving_tokens;
 
 /// How long to wait for the cluster before falling back to local data.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait, before exiting, for the cluster to accept the device's changed keys.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Unsent messages of an earlier login that are listed in the error.
 const UNSENT_SHOWN_MAX: usize = 20;
 
@@ -49,6 +51,16 @@ pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
             }
             None => list::print(&client).await,
         }
+    };
+    let work = async {
+        let result = Box::pin(work).await;
+        let flushed = tokio::time::timeout(PUBLISH_TIMEOUT, client.flush_identity()).await;
+        if matches!(flushed, Err(_) | Ok(Err(IdentityError::NotPublished))) {
+            eprintln!(
+                "synod: the cluster may lack this device's newest keys: run `synod chat` again"
+            );
+        }
+        result
     };
     run_saving_tokens(&client, &profile, work).await
 }

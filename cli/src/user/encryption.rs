@@ -1,13 +1,11 @@
-//! The terminal client's side of end-to-end encryption: enabling it, showing safety numbers, and
-//! the texts for notices and for messages that cannot be decrypted. The `client` crate decides what
-//! is encrypted and for which devices.
+//! The terminal client's side of end-to-end encryption: enabling it, and the texts for notices and
+//! for messages that cannot be decrypted. The `client` crate decides what is encrypted and for
+//! which devices.
 
 use std::time::Duration;
 
-use chat::UserId;
 use client::{
     Client, EncryptError, EncryptionStatus, KeyBackupError, NewDevice, Recipient, UnreadableReason,
-    Verification,
 };
 use common::exit::{Exit, Failure, call_failure, request_failure};
 use proto::frames::Message;
@@ -34,16 +32,6 @@ pub(crate) fn new_devices_text(devices: &[NewDevice]) -> String {
     let names: Vec<String> =
         devices.iter().map(|new| format!("{} ({})", new.user, new.device)).collect();
     format!("new device of {}: it can read messages from here on", names.join(", "))
-}
-
-/// Returns the notice that messages wait because these verified contacts have new devices.
-pub(crate) fn paused_notice(users: &[UserId]) -> String {
-    let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
-    format!(
-        "sending is paused, because the devices of {} have changed: compare /safety and /verify \
-         again, or /unverify",
-        names.join(", ")
-    )
 }
 
 pub(crate) fn backup_failure(error: KeyBackupError) -> Failure {
@@ -113,38 +101,6 @@ fn encrypt_failure(error: EncryptError) -> Failure {
             Failure::new(Exit::Rejected, error)
         }
         EncryptError::NotAllowed | EncryptError::Stopped => Failure::new(Exit::NotAllowed, error),
-    }
-}
-
-/// Returns the safety number to compare with a member of the conversation, with instructions.
-pub(crate) async fn safety_number(
-    client: &Client,
-    to: &Recipient,
-    other: &UserId,
-) -> Result<String, Failure> {
-    let is_encrypted = client.is_encrypted(to).await.map_err(|error| request_failure(&error))?;
-    let number =
-        client.member_safety_number(to, other).await.map_err(|error| request_failure(&error))?;
-    match (number, is_encrypted) {
-        (Some(number), _) => {
-            let state = client.verification(to, other).await;
-            let instruction = match state.map_err(|error| request_failure(&error))? {
-                Verification::Verified => "You have verified it",
-                Verification::Changed => "It has changed since you verified it: compare it again",
-                Verification::Unverified => "Compare it in person or on the phone, then /verify it",
-            };
-            Ok(format!(
-                "{number}  if {other} sees the same number, the conversation is private. \
-                 {instruction}"
-            ))
-        }
-        (None, Some(false)) => Err(Failure::new(
-            Exit::Rejected,
-            "this conversation is not encrypted: enable encryption with /encrypt",
-        )),
-        (None, _) => Err(Failure::unavailable(format!(
-            "{other} has no device here, or this device is still receiving the keys: try again"
-        ))),
     }
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::user::encryption;
 use crate::user::session::fatal_event;
+use crate::user::verification;
 
 /// Prints an incoming event. Returns whether a message was printed.
 pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Failure> {
@@ -19,7 +20,9 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
     }
     match incoming {
         ClientEvent::Message(message) => return Ok(print_message(&message, json)),
-        ClientEvent::Disconnected { reason } => eprintln!("synod: {reason}; reconnecting"),
+        ClientEvent::Disconnected { reason } => {
+            eprintln!("synod: {}; reconnecting", sanitize(&reason));
+        }
         ClientEvent::Change(change) => {
             if let Some(line) = format_change(&change, json) {
                 outln!("{line}");
@@ -33,7 +36,12 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
             eprintln!("synod: {}", sanitize(&encryption::new_devices_text(&devices)));
         }
         ClientEvent::SendingPaused { users, .. } => {
-            eprintln!("synod: {}", sanitize(&encryption::paused_notice(&users)));
+            eprintln!("synod: {}", sanitize(&verification::paused_notice(&users)));
+        }
+        ClientEvent::VerificationChanged { warnings } => {
+            if let Some(text) = verification::warning_text(&warnings) {
+                eprintln!("synod: {}", sanitize(&text));
+            }
         }
         ClientEvent::KeyBackupStopped => eprintln!("synod: {}", encryption::BACKUP_STOPPED_NOTICE),
         ClientEvent::Connected { .. }
@@ -177,7 +185,8 @@ pub(crate) fn attachment_labels(body: &frames::MessageBody) -> String {
             None => format!(" [file {uri}]"),
         }
     };
-    body.attachment_uris.iter().map(label).collect()
+    // Version 0.1 stored a decrypted message with any number of them.
+    body.attachment_uris.iter().take(chat::limits::ATTACHMENTS_MAX).map(label).collect()
 }
 
 /// Formats a timestamp as `HH:MM:SS` in UTC.

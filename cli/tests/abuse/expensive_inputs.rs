@@ -508,6 +508,7 @@ async fn imported_group_routes(inputs: &mut Inputs<'_>) {
         "GET /v1/admin/groups/{group}/members?limit=1000",
         "DELETE /v1/admin/groups/{group}/members/{user}",
         "DELETE /v1/admin/groups/{group}",
+        "DELETE /v1/admin/conversations?groupId={group}",
     ];
     inputs.call_each(ApiKey, &routes).await;
     inputs.set("group", before);

@@ -207,6 +207,7 @@ impl Writer {
         call(&ended, "POST /v1/messages", message);
         call(&ended, "DELETE /v1/sessions/current", json!({}));
         call(&phone, "POST /v1/push", json!({ "kind": "webhook", "url": DEAD_URL }));
+        call(&phone, "POST /v1/push", crate::data_ownership::subscription(DEAD_URL));
         let key_id = "1".repeat(32);
         call(&phone, "PUT /v1/users/me/key-backup", json!({ "keyId": key_id }));
         let entries = json!({ "keyId": key_id, "put": [{ "id": "v/ann", "data": "AA==" }] });

@@ -33,8 +33,10 @@ pub(crate) fn start_cluster_with<'a, const N: usize>(
     let mut cluster = TestCluster::bootstrap(home, nodes.next().expect("N is not 0"), N);
     let join_token = cluster.join_token.clone();
     nodes.for_each(|node| cluster.join(node, &join_token));
-    eventually("every node has the cluster config", || {
-        (1..=N).all(|node| cluster.get_from(node, &["upgrade"])["level"].is_number())
+    eventually("every node has the cluster config, at the latest feature level", || {
+        (1..=N).all(|node| {
+            cluster.get_from(node, &["upgrade"])["level"] == cluster_config::FeatureLevel::MAX.0
+        })
     });
     (cluster, clients)
 }

@@ -24,6 +24,7 @@ mod connections;
 mod delivery;
 #[cfg_attr(not(feature = "mls"), path = "core/encryption/none.rs")]
 mod encryption;
+mod frame_limits;
 mod frames;
 mod history_check;
 mod limits;
@@ -45,6 +46,7 @@ use crate::{ClientEvent, Config, Credentials, Cursors, RequestError, SendError};
 pub(crate) use action::{Action, AddressSource, Completion, Ticket};
 pub(crate) use confirmations::Confirmation;
 pub(crate) use connections::ConnectionId;
+pub(crate) use frame_limits::has_valid_counters;
 pub(crate) use limits::{COMMANDS_MAX, WATCHED_USERS_MAX};
 pub(crate) use reads::HistoryRequest;
 

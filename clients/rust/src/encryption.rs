@@ -102,19 +102,6 @@ impl Client {
         }
     }
 
-    /// Returns the safety number of the direct conversation with `other`, or `None` while this
-    /// device has no keys for it.
-    ///
-    /// The number has twelve groups of five digits. The two users should compare it over another
-    /// channel: it is the same for both unless a third party can read the conversation. It changes
-    /// when the devices of either user change.
-    ///
-    /// # Errors
-    /// [`RequestError::Stopped`] if the client has stopped.
-    pub async fn safety_number(&self, other: &UserId) -> Result<Option<String>, RequestError> {
-        self.member_safety_number(&Recipient::User(other.clone()), other).await
-    }
-
     /// Runs `operation` on the device's keys. Returns `None` if the client has none. A change is
     /// durable after the next [`Client::commit`].
     pub(crate) async fn with_keys<T: Send + 'static>(

@@ -56,7 +56,7 @@ pub enum UnreadableReason {
 /// A device that has joined an encrypted conversation and can read its later messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDevice {
-    /// The user that the device claims to belong to. Only a safety number proves it.
+    /// The user that the device claims to belong to. Only verifying that user proves it.
     pub user: UserId,
     /// The device.
     pub device: DeviceId,
@@ -115,6 +115,14 @@ pub(crate) fn is_deleted(message: &frames::Message) -> bool {
     message.state.as_ref().is_some_and(|state| state.deleted)
 }
 
+/// Whether the message is a handshake that the user must see, because it added devices or was
+/// invalid. Only this device can mark one so.
+pub(crate) fn is_notice(message: &frames::Message) -> bool {
+    EncryptionStatus::of(message)
+        == EncryptionStatus::Unreadable(UnreadableReason::InvalidHandshake)
+        || !NewDevice::announced_by(message).is_empty()
+}
+
 fn reason_code(reason: UnreadableReason) -> &'static [u8] {
     match reason {
         UnreadableReason::BeforeJoining => &[1],
@@ -140,7 +148,11 @@ pub(crate) fn unreadable_body(epoch: u64, reason: UnreadableReason) -> frames::M
 /// flag, which the cluster could not check.
 #[cfg(feature = "mls")]
 pub(crate) fn validate_plaintext(body: frames::MessageBody) -> Option<frames::MessageBody> {
-    let body = frames::MessageBody { sealed: None, system: false, ..body };
+    let mut body = frames::MessageBody { sealed: None, system: false, ..body };
+    // The cluster cannot count inside a ciphertext.
+    body.attachment_uris.truncate(chat::limits::ATTACHMENTS_MAX);
+    body.attachments.truncate(chat::limits::ATTACHMENTS_MAX);
+    body.mentions.truncate(chat::limits::MENTIONS_MAX);
     let (body, relation) = proto::frame::split_relation(body).ok()?;
     Some(frames::MessageBody { relation, ..frames::MessageBody::from(body) })
 }
@@ -184,7 +196,6 @@ pub(crate) fn processing_rank(message: &frames::Message) -> u8 {
     let processed = Some(Content::Handshake(frames::Handshake::default()));
     match EncryptionStatus::of(message) {
         EncryptionStatus::Decrypted | EncryptionStatus::Relation => 2,
-        EncryptionStatus::Handshake if !NewDevice::announced_by(message).is_empty() => 2,
         EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
         | EncryptionStatus::Plaintext => 0,
         EncryptionStatus::Unreadable(_) => 1,

@@ -1,5 +1,5 @@
-//! The key backup: a copy of the user's decrypted messages and verified contacts that the cluster
-//! stores but cannot read.
+//! The key backup: a copy of the user's decrypted messages, identity and verified contacts that the
+//! cluster stores but cannot read.
 //!
 //! The user keeps a [`RecoveryKey`], and a device keeps only the keys derived from it. The store
 //! marks what the backup has to do for each message ([`KeyBackupMark`]), in the transaction that
@@ -27,7 +27,9 @@ use crate::{Client, ClientEvent, RequestError, RestError};
 use key::BackupKey;
 use sync::BackupSync;
 
-pub use key::RecoveryKey;
+pub(crate) use entries::identity_entry_id;
+pub use key::{ApprovalCode, RecoveryKey};
+pub(crate) use sync::ENTRIES_PATH;
 pub(crate) use worker::{KeyBackupSignals, spawn_worker};
 
 const BACKUP_PATH: &str = "/v1/users/me/key-backup";
@@ -170,7 +172,8 @@ impl Client {
     }
 
     /// Gives this device the recovery key, and restores the backup's messages and verified contacts.
-    /// From then on the device also uploads its own. Keep reading the inbox during the call.
+    /// The identity in the backup approves the device, which from then on also uploads its own
+    /// messages. Keep reading the inbox during the call.
     ///
     /// # Errors
     /// [`KeyBackupError::WrongKey`], [`KeyBackupError::NotFound`], or another [`KeyBackupError`].

@@ -15,9 +15,10 @@
 //!    even after a crash.
 //! 4. A message that cannot be decrypted is marked as unreadable and blocks nothing.
 //! 5. After an invalid handshake the device replaces the MLS group with a new one (decision 55).
-//! 6. Nothing is encrypted while a verified contact has a leaf whose key is not verified.
+//! 6. In a conversation with a verified contact, nothing is encrypted while that contact or the own
+//!    user has a leaf that their identity has not signed (decision 87).
 
-mod contacts;
+mod cross_signing;
 mod device;
 mod digests;
 #[cfg(feature = "fuzzing")]
@@ -26,8 +27,12 @@ mod group;
 mod group_state;
 mod identity;
 mod key_store;
+mod limits;
+mod lookups;
 mod metadata;
 mod requests;
+mod trust;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +40,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{
-    Body, ChangeNumber, ConversationId, EncryptedPayload, Handshake, MessageId, Timestamp, UserId,
+    Body, ChangeNumber, ConversationId, EncryptedPayload, GroupId, Handshake, MessageId, Timestamp,
+    UserId,
 };
 
 use proto::frame::SendTarget;
@@ -43,15 +49,17 @@ use proto::frames;
 
 use crate::key_backup::StoredBackup;
 use crate::{NewDevice, UnreadableReason, relations};
-use contacts::Contacts;
 use device::LocalDevice;
 use group_state::MlsGroupState;
 use key_store::SecretMap;
+use lookups::LookupSchedule;
 use metadata::MembershipState;
 use requests::PendingKeyWork;
 
+pub(crate) use cross_signing::DeviceList;
 pub(crate) use identity::DeviceIdentity;
 pub(crate) use requests::{KeyRequest, KeyResponse, PackageSelection};
+pub(crate) use trust::TrustStore;
 
 /// An internal key management error. The application only sees its effect: an unreadable message,
 /// or a retry.
@@ -94,13 +102,22 @@ pub(crate) struct SecretChange {
 /// All MLS state of one device.
 pub(crate) struct Keyring {
     device: LocalDevice,
-    contacts: Contacts,
+    trust: TrustStore,
+    /// Whether the application has yet to learn of a change to `trust`.
+    has_trust_changed: bool,
+    /// Users with a warning that is announced after their next lookup.
+    newly_warned: BTreeSet<UserId>,
+    lookups: LookupSchedule,
+    /// Conversations with a message or handshake that `lookups` does not reflect yet.
+    active: BTreeSet<ConversationId>,
     groups: BTreeMap<ConversationId, MlsGroupState>,
     /// Conversations whose secrets may have changed since the last [`Keyring::take_changes`].
     dirty: BTreeSet<ConversationId>,
     pending_work: BTreeMap<ConversationId, PendingKeyWork>,
     publish_work: PendingKeyWork,
     published_package: Option<Vec<u8>>,
+    /// The device has replaced its identity, and has yet to tell its conversations.
+    is_identity_unannounced: bool,
     /// Conversations with a handshake that has not been sent yet.
     unsent_handshakes: BTreeSet<ConversationId>,
 }
@@ -124,7 +141,12 @@ impl Keyring {
         for (conversation, name, value) in secrets {
             scopes.entry(conversation).or_default().insert(name, value);
         }
-        let device = LocalDevice::restore(own_member, scopes.remove(&None).unwrap_or_default())?;
+        let mut device =
+            LocalDevice::restore(own_member, scopes.remove(&None).unwrap_or_default())?;
+        let trust = TrustStore::restore(device.identity().user.clone(), &device.key_store)?;
+        device.set_cross_signing(trust.extension(&device))?;
+        let mut lookups = LookupSchedule::default();
+        lookups.request(&device.identity().user);
         let groups = scopes.into_iter().filter_map(|(conversation, values)| {
             let id = conversation?;
             Some(MlsGroupState::restore(id, values).map(|group| (id, group)))
@@ -135,13 +157,18 @@ impl Keyring {
         let unsent_handshakes = groups.iter().filter(|(_, group)| group.has_pending_handshake());
         let unsent_handshakes = unsent_handshakes.map(|(id, _)| *id).collect();
         Ok(Keyring {
-            contacts: Contacts::restore(&device.key_store)?,
+            trust,
+            has_trust_changed: false,
+            newly_warned: BTreeSet::new(),
+            lookups,
+            active: BTreeSet::new(),
             device,
             groups,
             dirty: BTreeSet::new(),
             pending_work,
             publish_work: PendingKeyWork::default(),
             published_package: None,
+            is_identity_unannounced: false,
             unsent_handshakes,
         })
     }
@@ -156,6 +183,7 @@ impl Keyring {
 
     /// Returns the secrets that changed since the last call.
     pub(crate) fn take_changes(&mut self) -> Result<Vec<SecretChange>, KeysError> {
+        self.trust.save(&mut self.device.key_store);
         let to_change = |conversation: Option<ConversationId>| {
             move |(name, value)| SecretChange { conversation, name, value }
         };
@@ -233,7 +261,7 @@ impl Keyring {
                     |work: &PendingKeyWork| !work.users_to_add.is_empty() && !work.given_up;
                 !self.pending_work.get(&id).is_some_and(is_adding_members)
                     && group.non_member_leaves(&self.device).is_empty()
-                    && self.changed_contacts(id).is_empty()
+                    && self.paused_by(id).is_empty()
             }
             MembershipState::Unknown | MembershipState::NotJoined => false,
         })
@@ -338,6 +366,27 @@ impl Keyring {
         proto::frame::decode_body(Bytes::from(cached)).ok()?.encrypted
     }
 
+    /// Notes that an encrypted message of this device was stored at `seq`. A node may have given the
+    /// first handshake a later number, or none.
+    pub(crate) fn on_ciphertext_stored(&mut self, id: ConversationId, seq: u64) {
+        if let Ok(group) = self.group_mut(id) {
+            group.record_encrypted_seq(Some(seq));
+        }
+    }
+
+    /// Whether a reply to the group or the other user that `message` names would go to `id`.
+    pub(crate) fn is_addressed_to(&self, id: ConversationId, message: &frames::Message) -> bool {
+        let own = self.device.identity();
+        let to = if !message.group.is_empty() {
+            GroupId::parse(&message.group).ok().map(SendTarget::Group)
+        } else if message.sender == own.user.as_str() {
+            UserId::parse(&message.receiver).ok().map(SendTarget::Receiver)
+        } else {
+            UserId::parse(&message.sender).ok().map(SendTarget::Receiver)
+        };
+        to.is_some_and(|to| own.reaches(&to, id))
+    }
+
     /// Decrypts an incoming message.
     pub(crate) fn decrypt(
         &mut self,
@@ -352,7 +401,15 @@ impl Keyring {
         if group.membership() != MembershipState::Joined {
             self.schedule(id);
         }
-        decrypted
+        let (body, sender_key) = decrypted?;
+        let own = self.device.identity();
+        let is_direct =
+            self.trust.peer(id).is_some() || matches!(self.recipient(id), SendTarget::Receiver(_));
+        if is_direct && sender.user != own.user && !own.is_direct_with(&sender.user, id) {
+            return Err(UnreadableReason::AuthenticationFailed);
+        }
+        self.check_sender(id, sender, sender_key);
+        Ok(body)
     }
 
     /// Whether a message at `seq` must be encrypted.
@@ -378,6 +435,10 @@ impl Keyring {
         if group.membership() != MembershipState::Joined {
             self.pending_work.entry(id).or_default().defer(now);
         }
+        for user in self.check_leaves(id) {
+            self.lookups.on_handshake(&user);
+        }
+        self.note_activity(id);
         result
     }
 
@@ -392,10 +453,10 @@ impl Keyring {
         stored.and_then(|stored| proto::json::from_slice(&stored).ok()).unwrap_or_default()
     }
 
-    /// Replaces the state of the key backup. Under another key, all contacts are uploaded again.
+    /// Replaces the state of the key backup. Under another key, identities are uploaded again.
     pub(crate) fn set_backup(&mut self, backup: &StoredBackup) {
         if self.backup().key != backup.key {
-            self.reset_contact_uploads();
+            self.trust.reset_uploads();
         }
         let stored = serde_json::to_vec(backup).expect("the state is valid JSON");
         self.device.key_store.put_entry(BACKUP_ENTRY, stored);
@@ -451,7 +512,10 @@ impl Keyring {
         if let Some(work) = self.pending_work.get_mut(&id) {
             work.complete();
         }
-        self.group_mut(id)?.handshake_accepted(Some(seq))
+        self.group_mut(id)?.handshake_accepted(Some(seq))?;
+        self.check_leaves(id);
+        self.note_activity(id);
+        Ok(())
     }
 
     /// Handles the refusal of this device's handshake.
@@ -494,19 +558,6 @@ impl Keyring {
     /// cluster refused or no other member can decrypt.
     pub(crate) fn has_given_up(&self, id: ConversationId) -> bool {
         self.pending_work.get(&id).is_some_and(|work| work.given_up)
-    }
-
-    /// Returns the 60-digit safety number, computed over all devices of this user and `other` in
-    /// the MLS group. Returns `None` unless both this device and a device of `other` are in it.
-    pub(crate) fn safety_number(&self, id: ConversationId, other: &UserId) -> Option<String> {
-        let devices = self.groups.get(&id)?.devices();
-        let own_user = &self.device.identity().user;
-        let both = devices
-            .into_iter()
-            .filter(|(member, _)| member.user == *own_user || member.user == *other);
-        // Not a map: a second leaf that claims the same device must change the number.
-        let both: BTreeSet<(DeviceIdentity, Vec<u8>)> = both.collect();
-        both.iter().any(|(member, _)| member.user == *other).then(|| digests::safety_number(&both))
     }
 }
 

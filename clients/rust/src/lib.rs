@@ -62,7 +62,8 @@ pub use error::{Certainty, EncryptError, RequestError, RestError, Retry, SendErr
 pub use inbox::Inbox;
 #[cfg(feature = "mls")]
 pub use key_backup::{
-    KeyBackupError, KeyBackupState, KeyBackupStatus, RecoveryKey, RestoreReport, SignOutRisk,
+    ApprovalCode, KeyBackupError, KeyBackupState, KeyBackupStatus, RecoveryKey, RestoreReport,
+    SignOutRisk,
 };
 pub use message::{
     ChannelHead, ClientEvent, Consistency, Cursors, GroupIds, HistoryQuery, MessagePage,
@@ -72,4 +73,4 @@ pub use persistence::StartError;
 pub use search::{SearchHit, SearchResults};
 pub use token_callback::{TokenCallback, login_with_token};
 #[cfg(feature = "mls")]
-pub use verification::{Verification, VerifyError};
+pub use verification::{IdentityError, IdentityStatus, Verification};

@@ -139,13 +139,18 @@ pub enum ClientEvent {
         /// The devices.
         devices: Vec<NewDevice>,
     },
-    /// Messages wait in the outbox because verified contacts have devices that are not verified.
-    /// Verifying them again, or removing their verification, resumes sending.
+    /// Messages to a verified conversation wait in the outbox, until a device is approved or signed
+    /// out, or a contact with a new identity is verified again.
     SendingPaused {
         /// The conversation whose messages wait.
         conversation: ConversationId,
-        /// The contacts whose devices changed.
+        /// The users with an unapproved device or a new identity. The own user may be among them.
         users: Vec<UserId>,
+    },
+    /// A verification, a pause or a warning may have changed. Read those that are shown again.
+    VerificationChanged {
+        /// All current warnings: the unapproved devices that have been in verified conversations.
+        warnings: Vec<NewDevice>,
     },
     /// Stored messages that were unreadable have been filled from the key backup.
     MessagesRestored {

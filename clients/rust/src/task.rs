@@ -298,6 +298,11 @@ impl ClientTask {
         let now = self.now();
         match event {
             ConnectionEvent::Frame(bytes) => match proto::frame::decode_server_frame(bytes) {
+                Ok(Some(frame)) if !crate::core::has_valid_counters(&frame) => {
+                    self.connections.remove(id);
+                    let reason = "the node sent a number that is out of range".to_owned();
+                    self.core.on_connection_lost(now, id, reason);
+                }
                 Ok(Some(mut frame)) => {
                     self.core.prepare_frame(id, &mut frame);
                     self.store_writer.record_frame(&frame);

@@ -1,84 +1,194 @@
-//! The public API for verifying contacts.
+//! The public API for approving the user's devices and verifying contacts.
 //!
-//! The device remembers the devices that a verified safety number covered. While a verified contact
-//! has any other device in a conversation, messages to that conversation wait in the outbox.
+//! Each user has an identity key, which signs the devices that the user has approved. A safety
+//! number covers the identities of two users. In a conversation with a verified contact, messages
+//! wait in the outbox while either user has a device that their identity has not signed. The rules
+//! are in `docs/reference/end-to-end-encryption.md`.
+
+use std::time::Duration;
 
 use chat::UserId;
+use tokio::sync::oneshot;
 
-use crate::{Client, Recipient, RequestError, entropy};
+use crate::keys::{DeviceList, Keyring, TrustStore};
+use crate::task::{Command, KeysCommand};
+use crate::{ApprovalCode, Client, NewDevice, Recipient, RequestError, RestError, entropy};
 
-/// Whether the user has verified the devices that a contact has in a conversation.
+/// How often [`Client::wait_for_approval`] asks the cluster.
+const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Whether this device holds its user's current identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdentityStatus {
+    /// The device can show safety numbers, verify contacts and approve other devices.
+    Approved,
+    /// The device has no identity. Show the code, for the user to type on an approved device.
+    Unapproved(ApprovalCode),
+    /// Another device has reset the identity, or a node claims so. This one needs approval again.
+    Superseded(ApprovalCode),
+}
+
+/// What the user's verification of a contact says about that contact in a conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verification {
     /// The contact is not verified. New devices are announced, but pause nothing.
     Unverified,
-    /// All of the contact's devices in the conversation are verified.
+    /// The verified identity has approved all of the contact's devices in the conversation.
     Verified,
-    /// The contact was verified, but has a device that was not. Sending is paused.
+    /// The contact has an unapproved device here, which pauses sending, or there is a
+    /// [warning](Client::device_warnings) about one.
+    UnapprovedDevice,
+    /// The contact has another identity now, or was verified with version 0.1. Sending is paused
+    /// until the user verifies them again or removes the verification.
     Changed,
 }
 
-/// A contact could not be verified.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum VerifyError {
-    /// The number is not the current safety number, or there is none. Nothing was changed.
+/// An operation on the user's or a contact's identity failed.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum IdentityError {
+    /// The client was started without a store or with a custom connector.
+    #[error("verification needs a client with a store and the default connector")]
+    NoKeys,
+    /// This device does not hold the user's current identity. Nothing was changed.
+    #[error("this device is not approved: approve it on another device or with the recovery key")]
+    NotApproved,
+    /// The text is not an approval code.
+    #[error("an approval code has 24 letters and digits, in 6 groups of 4")]
+    InvalidCode,
+    /// No other device of the user has this code. Nothing was changed.
+    #[error("none of your other devices has this approval code: check it for typing errors")]
+    WrongCode,
+    /// The contact has no approved device, for example because all are of version 0.1.
+    #[error("this user cannot be verified yet: they need an approved device with a current client")]
+    NoIdentity,
+    /// The contact is this device's own user.
+    #[error("you cannot verify yourself: approve your other devices instead")]
+    OwnUser,
+    /// The number is not the current safety number. The contact was not verified.
     #[error("this is not the current safety number: request it again and compare it")]
     NotCurrent,
-    /// The client stopped before the verification was durable.
-    #[error("the client has stopped")]
-    Stopped,
+    /// An identity has the latest time that is possible, so no reset can replace it.
+    #[error("another of your devices blocks a reset: sign out the devices that you do not know")]
+    ResetBlocked,
+    /// The device has stored the change, but the cluster has not accepted it in time. The client
+    /// tries again, at its next start at the latest.
+    #[error("this device's keys are saved but not published yet: let it connect to the cluster")]
+    NotPublished,
+    /// Reading key packages failed. Nothing was changed.
+    #[error(transparent)]
+    Rest(#[from] RestError),
+    /// The client has stopped.
+    #[error(transparent)]
+    Request(#[from] RequestError),
 }
 
 impl Client {
-    /// Like [`Client::safety_number`], but for any member of a direct conversation or a group. It
-    /// covers the devices that this user and `member` have in that conversation.
+    /// Asks the cluster whether this device is approved, and completes an approval that another
+    /// device has given. A user's first device approves itself. Keep reading the inbox meanwhile.
     ///
     /// # Errors
-    /// [`RequestError::Stopped`] if the client has stopped.
-    pub async fn member_safety_number(
-        &self,
-        to: &Recipient,
-        member: &UserId,
-    ) -> Result<Option<String>, RequestError> {
-        let (conversation, member) = (to.conversation(&self.user), member.clone());
-        Ok(self.with_keys(move |keys| keys.safety_number(conversation, &member)).await?.flatten())
+    /// An [`IdentityError`] if the cluster cannot be asked, or has not accepted the device's keys.
+    pub async fn identity_status(&self) -> Result<IdentityStatus, IdentityError> {
+        self.read_devices(&self.user).await?;
+        // Other devices accept the code, or the approval, only once the key package shows it.
+        self.wait_until_published().await?;
+        self.require_keys(|keys| keys.trust().status()).await
     }
 
-    /// Marks `member` as verified in all conversations, after the user has compared `number`, their
-    /// safety number in the conversation `to`. Resumes sending if it waited for this.
+    /// Waits until this device is approved, however long that takes. Asks the cluster every two
+    /// seconds until the future completes or is dropped, and outlasts outages.
     ///
     /// # Errors
-    /// [`VerifyError::NotCurrent`] if the devices have changed since the number was shown.
-    pub async fn verify(
-        &self,
-        to: &Recipient,
-        member: &UserId,
-        number: &str,
-    ) -> Result<(), VerifyError> {
-        let (conversation, member) = (to.conversation(&self.user), member.clone());
-        let (number, now_ms) = (number.to_owned(), entropy::unix_time_ms());
-        let verified =
-            self.with_keys(move |keys| keys.verify(conversation, &member, &number, now_ms));
-        if verified.await.map_err(|_| VerifyError::Stopped)? != Some(true) {
-            return Err(VerifyError::NotCurrent);
+    /// An [`IdentityError`] if the client has stopped or the cluster refuses.
+    pub async fn wait_for_approval(&self) -> Result<(), IdentityError> {
+        loop {
+            match self.identity_status().await {
+                Ok(IdentityStatus::Approved) => return Ok(()),
+                Ok(_)
+                | Err(
+                    IdentityError::NotPublished
+                    | IdentityError::Rest(RestError::Unavailable(_) | RestError::Unknown(_)),
+                ) => tokio::time::sleep(APPROVAL_POLL_INTERVAL).await,
+                Err(error) => return Err(error),
+            }
         }
-        self.commit_contacts().await.map_err(|_| VerifyError::Stopped)
+    }
+
+    /// Gives the user's identity to their device that shows `code`, and waits until that device can
+    /// fetch it. **The user must read the code from a device of their own.**
+    ///
+    /// # Errors
+    /// [`IdentityError::WrongCode`], [`IdentityError::NotApproved`], or another [`IdentityError`].
+    pub async fn approve_device(&self, code: &ApprovalCode) -> Result<(), IdentityError> {
+        let devices = self.read_devices(&self.user).await?;
+        let code = code.clone();
+        self.change_trust(move |trust| trust.approve_device(&devices, &code)).await??;
+        self.wait_until_published().await
+    }
+
+    /// Replaces the user's identity with a new one, and waits until it is published. The user's
+    /// other devices need approval again, and contacts are warned and have to verify again.
+    ///
+    /// # Errors
+    /// An [`IdentityError`]. After [`IdentityError::NotPublished`], do not repeat the call.
+    pub async fn reset_identity(&self) -> Result<(), IdentityError> {
+        self.read_devices(&self.user).await?;
+        self.change_trust(|trust| trust.reset_identity(entropy::unix_time_ms())).await??;
+        self.wait_until_published().await
+    }
+
+    /// Waits until the cluster has this device's newest key package, and the key backup its
+    /// identity and verifications. A short-lived process calls this before it stops the client.
+    ///
+    /// # Errors
+    /// [`IdentityError::NotPublished`], or another [`IdentityError`].
+    pub async fn flush_identity(&self) -> Result<(), IdentityError> {
+        self.wait_until_published().await?;
+        if self.require_keys(|keys| !keys.trust().entries_to_upload().is_empty()).await? {
+            self.flush_key_backup().await.map_err(|_| IdentityError::NotPublished)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the safety number of this user and `contact`: twelve groups of five digits, which
+    /// the two should compare over another channel. It is the same on all their approved devices,
+    /// and changes only when one of them resets their identity.
+    ///
+    /// # Errors
+    /// [`IdentityError::NotApproved`], [`IdentityError::NoIdentity`], or another [`IdentityError`].
+    pub async fn safety_number(&self, contact: &UserId) -> Result<String, IdentityError> {
+        self.identity_status().await?;
+        let devices = self.read_devices(contact).await?;
+        self.require_keys(move |keys| keys.trust().safety_number(&devices)).await?
+    }
+
+    /// Marks `contact` as verified in all conversations, after the user has compared `number`. Ends
+    /// the warnings about them, but approves none of their devices.
+    ///
+    /// # Errors
+    /// [`IdentityError::NotCurrent`] if the number has changed, or those of
+    /// [`Client::safety_number`].
+    pub async fn verify(&self, contact: &UserId, number: &str) -> Result<(), IdentityError> {
+        self.read_devices(&self.user).await?;
+        let devices = self.read_devices(contact).await?;
+        let number = number.to_owned();
+        let now_ms = entropy::unix_time_ms();
+        self.change_keys(move |keys| keys.verify(&devices, &number, now_ms)).await?
     }
 
     /// Removes the verification of `contact`, if there is one. Messages that waited for it are then
-    /// encrypted for all of the contact's devices.
+    /// encrypted for all devices, approved or not.
     ///
     /// # Errors
-    /// [`RequestError::Stopped`] if the client has stopped.
-    pub async fn unverify(&self, contact: &UserId) -> Result<(), RequestError> {
-        let (contact, now_ms) = (contact.clone(), entropy::unix_time_ms());
-        match self.with_keys(move |keys| keys.unverify(&contact, now_ms)).await? {
-            Some(()) => self.commit_contacts().await,
-            None => Ok(()),
-        }
+    /// An [`IdentityError`] if the client has no keys or has stopped.
+    pub async fn unverify(&self, contact: &UserId) -> Result<(), IdentityError> {
+        let contact = contact.clone();
+        self.change_trust(move |trust| trust.unverify(&contact, entropy::unix_time_ms())).await
     }
 
-    /// Returns whether the devices that `member` has in the conversation are verified.
+    /// Returns the state of `member` in the conversation. Show the conversation as verified only if
+    /// also nobody [pauses](Client::paused_by) it, and no [warning](Client::device_warnings) names
+    /// the own user.
     ///
     /// # Errors
     /// [`RequestError::Stopped`] if the client has stopped.
@@ -87,25 +197,93 @@ impl Client {
         to: &Recipient,
         member: &UserId,
     ) -> Result<Verification, RequestError> {
-        let (conversation, member) = (to.conversation(&self.user), member.clone());
+        // This starts the lookup of devices that are not known to be approved.
+        self.is_encrypted(to).await?;
+        let conversation = to.conversation(&self.user);
+        let member = member.clone();
         let state = self.with_keys(move |keys| keys.verification(conversation, &member)).await?;
         Ok(state.unwrap_or(Verification::Unverified))
     }
 
-    /// Returns the verified contacts who have an unverified device in the conversation. Sending is
-    /// paused unless there are none.
+    /// Returns the users whose unapproved devices or changed identities pause sending in the
+    /// conversation. The own user may be among them.
     ///
     /// # Errors
     /// [`RequestError::Stopped`] if the client has stopped.
-    pub async fn changed_contacts(&self, to: &Recipient) -> Result<Vec<UserId>, RequestError> {
+    pub async fn paused_by(&self, to: &Recipient) -> Result<Vec<UserId>, RequestError> {
+        self.is_encrypted(to).await?;
         let conversation = to.conversation(&self.user);
-        let users = self.with_keys(move |keys| keys.changed_contacts(conversation)).await?;
+        let users = self.with_keys(move |keys| keys.paused_by(conversation)).await?;
         Ok(users.unwrap_or_default())
     }
 
-    async fn commit_contacts(&self) -> Result<(), RequestError> {
+    /// Returns the unapproved devices that have been in a verified conversation, in the name of a
+    /// verified contact or of this user: at most 16 for each. They may have sent messages.
+    ///
+    /// A warning ends when the device turns out to be approved, or when the user dismisses it, or
+    /// verifies or unverifies the contact. Removing the device does not end it.
+    ///
+    /// # Errors
+    /// [`RequestError::Stopped`] if the client has stopped.
+    pub async fn device_warnings(&self) -> Result<Vec<NewDevice>, RequestError> {
+        Ok(self.with_keys(|keys| keys.trust().warnings()).await?.unwrap_or_default())
+    }
+
+    /// Ends the warnings about the devices of `user`. One that still pauses a conversation is
+    /// recorded again.
+    ///
+    /// # Errors
+    /// An [`IdentityError`] if the client has no keys or has stopped.
+    pub async fn dismiss_warnings(&self, user: &UserId) -> Result<(), IdentityError> {
+        let user = user.clone();
+        self.change_trust(move |trust| trust.dismiss_warnings(&user)).await
+    }
+
+    /// Reads the key packages of `user`, and stores what the device learns from them.
+    async fn read_devices(&self, user: &UserId) -> Result<DeviceList, IdentityError> {
+        let owner = user.clone();
+        let needs_identity = self.require_keys(move |keys| keys.needs_identity(&owner)).await?;
+        let request = self.with_token(|rest, token| async move {
+            rest.fetch_devices(&token, user, needs_identity).await
+        });
+        let list = Box::pin(request).await?;
+        let copy = list.clone();
+        self.change_keys(move |keys| keys.observe_devices(&copy)).await?;
+        Ok(list)
+    }
+
+    async fn change_trust<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut TrustStore) -> T + Send + 'static,
+    ) -> Result<T, IdentityError> {
+        self.change_keys(|keys| keys.change_trust(change)).await
+    }
+
+    /// Runs `change` and waits until its result is durable.
+    async fn change_keys<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Keyring) -> T + Send + 'static,
+    ) -> Result<T, IdentityError> {
+        let result = self.require_keys(change).await?;
         self.commit(Vec::new(), Vec::new()).await?;
         self.backup.wake();
-        Ok(())
+        Ok(result)
+    }
+
+    async fn require_keys<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&mut Keyring) -> T + Send + 'static,
+    ) -> Result<T, IdentityError> {
+        self.with_keys(operation).await?.ok_or(IdentityError::NoKeys)
+    }
+
+    async fn wait_until_published(&self) -> Result<(), IdentityError> {
+        let (reply, result) = oneshot::channel();
+        let command = Command::Keys(KeysCommand::AwaitPublished(reply));
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        match tokio::time::timeout(self.send_timeout, result).await {
+            Ok(result) => result.map_err(|_| RequestError::Stopped)?,
+            Err(_) => Err(IdentityError::NotPublished),
+        }
     }
 }

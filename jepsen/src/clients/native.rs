@@ -216,6 +216,7 @@ impl NativeClient {
             | ClientEvent::Presence { .. }
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
+            | ClientEvent::VerificationChanged { .. }
             | ClientEvent::MessagesRestored { .. }
             | ClientEvent::KeyBackupStopped
             | ClientEvent::Partial(_)

@@ -187,6 +187,8 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .with_class(RequestClass::SignIn)
             .with_scopes(&[ApiScope::Users]),
         Route::new(routes!(backend::erasure::delete_user)).with_scopes(&[ApiScope::Users]),
+        Route::new(routes!(backend::erasure::delete_conversation))
+            .with_scopes(&[ApiScope::Moderation]),
         Route::new(routes!(backend::erasure::delete_message)).with_scopes(&[ApiScope::Moderation]),
         Route::new(routes!(backend::erasure::remove_reaction)).with_scopes(&[ApiScope::Moderation]),
         Route::new(routes!(backend::erasure::remove_reaction_in_group)),

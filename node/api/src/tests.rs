@@ -510,6 +510,7 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         };
         fake.apply(id, &create);
         if name == "encrypted" {

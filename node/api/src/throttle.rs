@@ -130,7 +130,7 @@ impl RequestThrottle {
             Payer::AssetLinks(user) => self.charge_to_account(&format!("links {user}"))?,
             Payer::ApiKey(name) => self.authenticate_backend(&format!("key {name}")),
             Payer::Operator(name) => self.authenticate_backend(&format!("operator {name}")),
-            Payer::Address(_) | Payer::NewConnections(_) => {}
+            Payer::Address(_) | Payer::NewConnections(_) | Payer::Jobs(_) => {}
         }
         let is_account = !matches!(payer, Payer::Address(_));
         if let Some(meter) = self.meter.as_deref().filter(|_| is_account) {

@@ -38,6 +38,7 @@ impl AssetService {
     /// Handles other nodes' upload steps and questions about this node's copies from now on.
     pub fn register_requests(&self, handlers: &RpcHandlers) {
         self.serve_forwarded_steps(handlers);
+        self.serve_discards(handlers);
         let assets = self.downgrade();
         handlers.register(move |_from, ConfirmCopies(ids): ConfirmCopies| {
             let assets = assets.upgrade();

@@ -4,8 +4,9 @@
 //! The partial data stays on the node that created the upload, and other nodes forward steps to it.
 //! Every acknowledged offset is durable. The upload's id becomes the asset's id, so a client that
 //! missed the last response still finds the asset. An upload counts against its owner's quota from
-//! the start, and is discarded if it is not finished in time.
+//! the start, and is discarded if it is not finished in time or its owner is deleted.
 
+mod abandoned;
 mod forward;
 
 use std::collections::BTreeMap;
@@ -240,27 +241,6 @@ impl AssetService {
         match self.current_record(id).await?.filter(|asset| asset.owner == *user) {
             Some(Asset { size, .. }) => Ok(UploadProgress { offset: size, size, expires: None }),
             None => Err(Problem::new(ProblemCode::NotFound, "upload not found")),
-        }
-    }
-
-    /// Discards uploads that were not finished in time.
-    pub(crate) async fn sweep_uploads(&self) {
-        let Ok(dirs) = self.deps.local.list_dirs().await else { return };
-        for dir in dirs {
-            let Ok(ids) = self.deps.local.list_uploads(dir).await else { return };
-            for id in ids {
-                let Ok(Some(upload)) = self.deps.local.load_upload_info(id).await else { continue };
-                let Ok(session) = self.session_entry(id, &upload.owner) else { return };
-                // A step is in progress: leave the upload until the next round.
-                let Ok(mut session) = session.try_lock() else { continue };
-                if self.is_expired(upload.created_at) {
-                    *session = None;
-                    // It may have become an asset whose record not every replica has applied yet.
-                    if self.is_known_absent(id).await {
-                        self.discard(id, &upload.owner).await;
-                    }
-                }
-            }
         }
     }
 }

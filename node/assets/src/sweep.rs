@@ -82,6 +82,11 @@ impl SweepState {
 impl AssetService {
     /// Runs sweep rounds forever.
     pub async fn run_sweep(self) {
+        futures::future::join(Box::pin(self.run_asset_sweep()), Box::pin(self.run_upload_sweep()))
+            .await;
+    }
+
+    async fn run_asset_sweep(&self) {
         let mut state = SweepState::new(&*self.deps.entropy);
         if let Err(error) = self.sweep_drafts().await {
             tracing::warn!(%error, "cannot remove unfinished asset files, retrying at the next start");
@@ -93,7 +98,6 @@ impl AssetService {
                     self.sweep_slot(slot, &state).await;
                 }
             }
-            self.sweep_uploads().await;
             self.sweep_orphans(&mut state.orphans).await;
             if state.round.is_multiple_of(ROUNDS_PER_LISTING) {
                 self.sweep_object_store().await;
@@ -208,24 +212,31 @@ impl AssetService {
         }
     }
 
-    /// Deletes the uploads of a deleted user: all of them, or only those that were never sent.
+    /// Deletes the uploads of a deleted user: all of them, or only those that were never sent, which
+    /// includes the unfinished ones.
     pub async fn delete_uploads(&self, owner: &UserId, sent_too: bool) -> Result<(), Problem> {
         for ids in self.uploads_of(owner).await?.chunks(CONCURRENT_DELETIONS) {
             let mut deletions = Vec::new();
             for id in ids {
-                deletions.push(self.delete_upload(*id, sent_too));
+                deletions.push(self.delete_upload(owner, *id, sent_too));
             }
             futures::future::try_join_all(deletions).await?;
         }
         Ok(())
     }
 
-    async fn delete_upload(&self, id: AssetId, sent_too: bool) -> Result<(), Problem> {
+    async fn delete_upload(
+        &self,
+        owner: &UserId,
+        id: AssetId,
+        sent_too: bool,
+    ) -> Result<(), Problem> {
         match self.current_record(id).await? {
             Some(asset) if sent_too || asset.grants.is_empty() => {
                 self.delete(&asset.owner, id).await.map(drop)
             }
-            _ => Ok(()),
+            Some(_) => Ok(()),
+            None => self.discard_everywhere(id, owner).await,
         }
     }
 

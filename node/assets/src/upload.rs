@@ -151,6 +151,11 @@ impl AssetService {
             Some(pending) => self.record_late_holders(id, pending),
             None => self.remove_local_copy(id).await,
         }
+        // The cleanup after the owner's deletion may have run before the record existed.
+        if self.is_deleted_user(&request.owner).await == Ok(true) {
+            Box::pin(self.delete(&request.owner, id)).await?;
+            return Err(Problem::from_code(ProblemCode::UserDeleted));
+        }
         Ok(UploadedAsset { id, size, sha256 })
     }
 

@@ -12,6 +12,7 @@ const CHARS_MAX: usize = 4096;
 
 /// Returns `name` as one trimmed line that cannot override the direction of the text after it.
 /// A name without a visible character becomes empty, so that clients show their fallback.
+/// A grapheme cluster that is too long is cut.
 pub fn normalize(name: &str) -> String {
     let line: String = name
         .chars()
@@ -21,7 +22,7 @@ pub fn normalize(name: &str) -> String {
         .collect();
     let is_blank =
         line.chars().all(|c| c.is_whitespace() || DefaultIgnorableCodePoint::for_char(c));
-    if is_blank { String::new() } else { line.trim().to_owned() }
+    if is_blank { String::new() } else { proto::text::limit_graphemes(line.trim().to_owned()) }
 }
 
 /// Whether `c` starts or ends an embedding, override or isolate (UAX #9, section 2). The implicit

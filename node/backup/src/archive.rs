@@ -11,13 +11,21 @@
 //! * Segments with the same `since` form a series without gaps.
 //! * Everything acknowledged by `at` is in that segment or an earlier one.
 
+use std::fs;
 use std::path::Path;
 
 use cluster_config::ClusterConfig;
 use proto::backup::{BackupId, Manifest};
+use store::FsDisk;
+use store::disk::Disk as _;
 
 use super::Error;
 use super::repository::{self, ARCHIVE_DIR, BackupRepository};
+
+/// The archive may take one part in this many of the space that other files leave on its disk.
+const SPACE_SHARE_DIVISOR: u64 = 4;
+/// Files take whole blocks, which matters for the small ones of an idle cluster.
+const BLOCK_BYTES: u64 = 4096;
 
 /// An archive segment, as described by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +53,30 @@ impl ArchiveSegment {
 pub(crate) fn list_segments(dir: &Path) -> Result<Vec<ArchiveSegment>, Error> {
     let names = repository::candidate_ids(&dir.join(ARCHIVE_DIR))?;
     Ok(names.into_iter().filter_map(ArchiveSegment::parse).collect())
+}
+
+/// Returns whether the archive of the backup directory `dir` takes more than its share of the disk.
+///
+/// Storage quotas do not bound it, because it also holds what was overwritten or deleted.
+pub(crate) fn is_oversized(dir: &Path) -> bool {
+    let archive = dir.join(ARCHIVE_DIR);
+    let space = || FsDisk::open_allowing_network_fs(&archive).ok()?.space();
+    archive.is_dir() && space().is_some_and(|space| exceeds_share(&archive, space.free_bytes))
+}
+
+fn exceeds_share(archive: &Path, free_bytes: u64) -> bool {
+    let used_bytes = disk_usage(archive);
+    used_bytes > used_bytes.saturating_add(free_bytes) / SPACE_SHARE_DIVISOR
+}
+
+/// Returns the bytes allocated below `dir`. Files that are removed meanwhile count as empty.
+fn disk_usage(dir: &Path) -> u64 {
+    let usage = |entry: fs::DirEntry| {
+        let metadata = entry.metadata().ok()?;
+        let below = if metadata.is_dir() { disk_usage(&entry.path()) } else { 0 };
+        Some(metadata.len().next_multiple_of(BLOCK_BYTES) + below)
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(usage).sum()
 }
 
 /// Returns the manifest of the newest segment that is readable with the repository's key.
@@ -99,6 +131,16 @@ mod tests {
 
     fn times(segments: &[ArchiveSegment]) -> Vec<u64> {
         segments.iter().map(|segment| segment.at_ms).collect()
+    }
+
+    #[test]
+    fn archive_may_take_a_quarter_of_the_space_that_other_files_leave() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        assert!(!is_oversized(dir.path()), "there is no archive");
+        fs::create_dir(dir.path().join("chunks")).expect("writable");
+        fs::write(dir.path().join("chunks/one"), vec![1; 1_000_000]).expect("writable");
+        assert!(!exceeds_share(dir.path(), 3_100_000));
+        assert!(exceeds_share(dir.path(), 2_900_000));
     }
 
     #[test]

@@ -418,6 +418,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::KeyBackup(_)
         | Key::KeyBackupEntry(..)
         | Key::UsageReport(..)
+        | Key::PushClaim(_)
         | Key::PushUser(_)
         | Key::PushRegistration(..)
         | Key::PushNotification(..)

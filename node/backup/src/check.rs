@@ -188,7 +188,7 @@ impl StateChecker<'_> {
             }
             Key::GroupName(name) => {
                 self.require_conversation(ConversationId::group(&(&name).into()), "a group name");
-                Ok(())
+                row::decode_group_name(value).map(drop)
             }
             Key::Ban(id, _) => {
                 self.require_conversation(id, "a ban");
@@ -332,6 +332,7 @@ impl StateChecker<'_> {
             Key::Avatar(_) => {}
             // These rows have no value.
             Key::FormerListEntry(..) | Key::PendingCleanup(_) => {}
+            Key::PushClaim(_) => drop(row::decode_push_claim(value)?),
             Key::PushUser(_) => drop(row::decode_push_user(value)?),
             Key::PushRegistration(user, _) => {
                 row::decode_push_registration(value)?;

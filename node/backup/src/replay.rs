@@ -288,6 +288,7 @@ impl ReplayBounds {
         match command {
             Command::User { .. }
             | Command::ClaimName { .. }
+            | Command::ReplacePushClaim { .. }
             | Command::Asset { .. }
             | Command::ReportUsage { .. }
             | Command::KeyBackup { .. }

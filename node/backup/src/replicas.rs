@@ -25,6 +25,7 @@ use shard::read::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequ
 use shard::routing::peers::PeerClient;
 use shard::routing::remote_shards::RemoteShards;
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
+use shard::state::NoOps;
 use tokio::time::sleep;
 
 use self::views::OpenViews;
@@ -44,6 +45,8 @@ pub struct ReplicaDeps {
     pub node: NodeId,
     /// This node's Raft groups.
     pub raft: Raft,
+    /// The commands that the log archive leaves out.
+    pub no_ops: NoOps,
     /// Reads and writes any shard.
     pub shards: Shards,
     /// Reaches the shards of other nodes.
@@ -419,7 +422,8 @@ impl ShardReplicas {
         Ok(payloads.into_iter().map(|payload| payload.map(Vec::from)).collect())
     }
 
-    /// Reads only applied entries, because later ones may still be overwritten.
+    /// Reads only applied entries, because later ones may still be overwritten. Leaves out the
+    /// commands that changed nothing.
     async fn read_local_log(self, request: ReadLog) -> Result<Payloads<Bytes>, String> {
         let (group, Range { start, end }) = (GroupId(request.group), request.indexes);
         let shard = self.local_group(group).ok_or_else(|| "it has no replica".to_owned())?;
@@ -427,9 +431,18 @@ impl ShardReplicas {
         if start >= end {
             return Err(format!("it has not applied entry {start}"));
         }
-        let raft = self.deps.raft.clone();
-        let read = blocking(move || raft.read_payloads(group, start..end)).await;
-        read.map_err(|error| error.to_string())
+        blocking(move || {
+            let read = self.deps.raft.read_payloads(group, start..end);
+            let mut payloads = read.map_err(|error| error.to_string())?;
+            for (index, payload) in (start..).zip(&mut payloads) {
+                if let Some(entry) = payload.take() {
+                    let stripped = self.deps.no_ops.strip(group, index, entry);
+                    *payload = stripped.map_err(|error| error.to_string())?;
+                }
+            }
+            Ok(payloads)
+        })
+        .await
     }
 }
 

@@ -43,6 +43,8 @@ use super::{Error, rfc3339, time};
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between node start and the first backup into an empty directory.
 const FIRST_BACKUP_DELAY: Duration = Duration::from_secs(600);
+/// The time between two backups while the log archive is too large.
+const OVERSIZED_ARCHIVE_DELAY: Duration = Duration::from_secs(60);
 /// Backoff range for scheduled backups after a failure. It goes up to an hour because each attempt
 /// may read all data.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 30_000..=3_600_000;
@@ -243,7 +245,7 @@ impl BackupService {
         let (pruned, manifest) = published.await?;
         report_success(&manifest, pruned, started.elapsed());
         self.0.state.lock().newest_at_ms = Some(manifest.started_at_ms);
-        if let Err(error) = self.prune_archive(archiver::REPLAYABLE_BACKUPS_MAX).await {
+        if let Err(error) = self.prune_archive_after_backup().await {
             tracing::warn!(%error, "cannot remove obsolete log archive segments");
         }
         let mirrored = self.mirror_backups(manifest.started_at_ms).await;
@@ -396,6 +398,11 @@ impl BackupService {
         // After a gap in the archive, new writes are only restorable from the next backup on, so
         // take it sooner.
         let interval = if has_gap { interval.min(FIRST_BACKUP_DELAY) } else { interval };
+        // Only a backup lets the archive shrink.
+        let interval = match self.is_archive_oversized().await {
+            true => interval.min(OVERSIZED_ARCHIVE_DELAY),
+            false => interval,
+        };
         let due = due_in(times, self.0.deps.clock.now().0, interval, self.0.started.elapsed());
         let delay = self.0.state.lock().remaining_backoff();
         Some(due.max(delay))

@@ -5,7 +5,8 @@
 //! 1. Every HTTP request and every session runs inside [`metered`], which charges the CPU time of
 //!    each poll to the [`Budget`] of a [`Payer`]. The budget follows the work to the background
 //!    runtime and to blocking threads, and other nodes report what its queries cost them.
-//! 2. The router charges each proposed command to the same budget, in bytes.
+//! 2. The router charges each proposed command to the same budget: its bytes, and what the
+//!    leader reports for applying it (decision 0088).
 //! 3. A charge never fails, because the work has been done; it leaves a debt. The payer's tasks wait
 //!    for that debt in [`pace`], which is called before each batch of frames, action of a session,
 //!    chunk of a body and shard query. No lock that another payer needs may be held there.
@@ -41,6 +42,9 @@ pub enum Payer {
     User(UserId),
     /// Whoever holds the asset links of this user. They must not be able to use up the user's share.
     AssetLinks(UserId),
+    /// The background jobs for this user, such as push notifications. Other users can cause them
+    /// too, so they must not use up the user's share.
+    Jobs(UserId),
     /// The API key with this name, for all users that it acts as.
     ApiKey(String),
     /// The operator with this name.

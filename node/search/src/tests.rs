@@ -67,6 +67,7 @@ fn create_group(fake: &FakeCluster, name: &str) -> ConversationId {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     };
     fake.apply(id, &create);
     id

@@ -29,9 +29,10 @@ use std::sync::Arc;
 use assets::{AssetService, referenced_assets};
 use auth::tokens::Identity;
 use chat::{
-    AssetId, Command, ConversationHead, ConversationId, ListTarget, Outcome, SendMessage, Seq,
-    UserCommand, UserId,
+    AssetId, ChangeMessage, Command, ConversationHead, ConversationId, ListTarget, MessageOp,
+    Outcome, SendMessage, Seq, UserCommand, UserId,
 };
+use proto::text::check_graphemes;
 use proto::{Destination, Problem, ProblemCode};
 use runtime::clock::Entropy;
 use shard::read::conversation_lists::ConversationLists;
@@ -99,6 +100,10 @@ impl SendPipeline {
         let id = proposal.conversation;
         // The router would refuse it too, but only after hook calls and grants.
         proposal.command.check_size()?;
+        if let Err(problem) = check_text(&proposal.command) {
+            // Version 0.1 may have stored an earlier attempt.
+            Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
+        }
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
             *hidden = self.profiles.hides_read(user, over_connection).await?;
         }
@@ -304,6 +309,20 @@ impl SendPipeline {
     }
 }
 
+/// Refuses text that would be slow to display. A reaction is too short for that.
+fn check_text(command: &Command) -> Result<(), Problem> {
+    match command {
+        Command::Send(SendMessage { body, .. }) => {
+            check_graphemes("messageText", &body.text)?;
+            body.attachment_uris.iter().try_for_each(|uri| check_graphemes("attachmentURI", uri))
+        }
+        Command::Change(ChangeMessage { op: MessageOp::Edit(edit), .. }) => {
+            check_graphemes("messageText", edit.text.as_deref().unwrap_or_default())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns the assets to grant, or `None` if a reference is invalid.
 fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
     match &proposal.command {
@@ -324,6 +343,10 @@ async fn await_and_add_to_lists(
     if let Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) = &result
         && commit.seq == Seq(1)
     {
+        // A retry succeeds even if a moderator has deleted the conversation since.
+        if matches!(result, Ok(Outcome::Duplicate(_))) && lists.is_deleted(id).await {
+            return result;
+        }
         lists.remember_direct(id);
         let peer_target = |user: &UserId| ListTarget::Peer(user.clone());
         let (sender_target, receiver_target) = (peer_target(&receiver), peer_target(&sender));

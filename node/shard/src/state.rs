@@ -22,6 +22,7 @@
 //! other nodes. The only task is [`Outbox`], which only resends what the state lists.
 
 mod applied;
+mod apply_run;
 mod asset_state;
 mod cache;
 mod event;
@@ -30,6 +31,8 @@ mod feed;
 mod install;
 mod key_backup;
 mod load;
+mod metering;
+mod no_ops;
 pub mod offline;
 mod outbox;
 mod pending_batch;
@@ -40,6 +43,7 @@ mod size_scan;
 mod snapshot_view;
 mod split;
 mod state_machine;
+mod targets;
 mod threads;
 
 pub use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_applied_row};
@@ -47,6 +51,7 @@ pub use event::{Audience, EventBatch, ShardEvent, ShardListener};
 pub use feed::ShardFeed;
 pub use install::is_installing;
 pub(crate) use load::corrupt_row;
+pub use no_ops::{NoOpRange, NoOps};
 pub use outbox::Outbox;
 pub use reader::{BackupEntryPage, ShardReader};
 pub use size_scan::SizeScan;

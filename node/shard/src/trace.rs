@@ -219,6 +219,10 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
         self.trace(batch.events, || self.listener.on_batch(batch));
     }
 
+    fn on_no_ops(&self, group: GroupId, ranges: &[crate::state::NoOpRange]) {
+        self.listener.on_no_ops(group, ranges);
+    }
+
     fn on_resized(&self, group: GroupId, bytes: i64) {
         self.listener.on_resized(group, bytes);
     }

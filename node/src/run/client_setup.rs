@@ -404,6 +404,7 @@ impl RunningNode {
     fn start_pusher(&mut self, api_state: &ApiState) {
         let pusher = Pusher::new(push::PusherDeps {
             hints: self.node.push_hints.clone(),
+            budgets: Arc::clone(&api_state.limits.budgets),
             cluster: api_state.cluster.clone(),
             shards: api_state.shards.clone(),
             presence: api_state.presence.clone(),
@@ -415,6 +416,8 @@ impl RunningNode {
             settings: self.config.push.clone(),
         });
         self.spawn_background("pushes", pusher.run(self.stop.clone()));
+        let sweep = self.tasks.until_stopped(api_state.push_addresses().run_sweep());
+        self.spawn_background("push address sweep", sweep);
     }
 
     /// Starts trimming the event feed and delivering it to webhooks, where this node leads.
@@ -451,6 +454,7 @@ impl RunningNode {
     fn start_cleanup(&mut self, api_state: &ApiState) {
         let worker = CleanupWorker {
             hints: self.node.cleanup_hints.clone(),
+            budgets: Arc::clone(&api_state.limits.budgets),
             cluster: api_state.cluster.clone(),
             shards: api_state.shards.clone(),
             assets: api_state.assets.clone(),

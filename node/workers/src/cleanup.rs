@@ -19,6 +19,7 @@ use chat::{AccountState, UserEvent, UserId};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::row::Account;
 use runtime::clock::Clock;
+use runtime::cost::{self, Budgets, Payer};
 use shard::meta::cluster_view::ClusterView;
 use shard::read::query::Shards;
 use shard::state::{ShardEvent, ShardListener};
@@ -64,6 +65,8 @@ impl ShardListener for CleanupHints {
 pub struct CleanupWorker {
     /// The queue of work that shard events fill.
     pub hints: CleanupHints,
+    /// Limits the CPU time of each user's passes.
+    pub budgets: Arc<Budgets>,
     /// The cluster's settings, placement and leaders.
     pub cluster: ClusterView,
     /// Reads and writes any shard.
@@ -99,7 +102,10 @@ impl CleanupWorker {
                     Ok(Some(account)) if started.insert(user.clone()) => {
                         let is_deleted = account.state == AccountState::Deleted;
                         let turns = if is_deleted { &for_deletions } else { &for_devices };
-                        passes.push(self.run_pass(user, turns));
+                        // A user can sign out again and again, but is deleted only once.
+                        let budget =
+                            (!is_deleted).then(|| self.budgets.of(&Payer::Jobs(user.clone())));
+                        passes.push(cost::metered(budget, self.run_pass(user, turns)));
                     }
                     // Nothing is pending, or a pass is running, after which the user is checked.
                     Ok(_) => {}

@@ -20,10 +20,13 @@
 //!
 //! A user is checked when an event concerns them or a timer of theirs is due, and never
 //! periodically. See [`work_queue`](shard::work_queue) for restarts, leader changes and the
-//! bound on memory. Notifications carry no message content, and pushing never delays a message.
+//! bound on memory. Notifications carry message content only with the setting `push_content`, and
+//! pushing never delays a message. A device's address has one registration among all users
+//! ([`addresses`]).
 
 use shard::read::query::QueryServer;
 
+mod addresses;
 mod bearer;
 mod channels;
 mod content;
@@ -41,6 +44,7 @@ mod vapid;
 mod web_push;
 mod webhook;
 
+pub use addresses::PushAddresses;
 pub use dead_letters::{DeadLetterId, LISTED_MAX, find_recipient, list_dead_letters};
 pub use hints::PushHints;
 pub use pusher::{Pusher, PusherDeps};

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::scalars::{CanonicalId, ConversationId};
+use crate::scalars::{CanonicalId, ConversationId, Name};
 
 /// What happens to the messages of a deleted user.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -24,6 +24,25 @@ pub struct DeleteUserQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub messages: Option<MessagePolicy>,
+}
+
+/// Names a conversation in exactly one of three ways.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(rename_all = "camelCase")]
+pub struct ConversationQuery {
+    /// The id of any conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation_id: Option<ConversationId>,
+    /// The id of a group or channel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group_id: Option<Name>,
+    /// One user of a direct conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_id: Option<Name>,
+    /// The other user of that direct conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_id: Option<Name>,
 }
 
 /// Deletes the caller's account.

@@ -22,18 +22,27 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
     let wire = match command {
         Command::Send(send) => return encode_send(id, send, None),
         Command::Import { message, sent_at } => return encode_send(id, message, Some(*sent_at)),
-        Command::CreateGroup { group, name, owner, members, history, passive, custom, channel } => {
-            Wire::CreateGroup(log::CreateGroup {
-                group: group.as_str().to_owned(),
-                name: name.clone(),
-                owner: owner.as_str().to_owned(),
-                members: users_to_wire(members),
-                history_all: *history == HistoryVisibility::All,
-                passive: *passive,
-                custom: convert::custom_text(custom.as_ref()).to_owned(),
-                channel: *channel,
-            })
-        }
+        Command::CreateGroup {
+            group,
+            name,
+            owner,
+            members,
+            history,
+            passive,
+            custom,
+            channel,
+            origin,
+        } => Wire::CreateGroup(log::CreateGroup {
+            group: group.as_str().to_owned(),
+            name: name.clone(),
+            owner: owner.as_str().to_owned(),
+            members: users_to_wire(members),
+            history_all: *history == HistoryVisibility::All,
+            passive: *passive,
+            custom: convert::custom_text(custom.as_ref()).to_owned(),
+            channel: *channel,
+            origin: row::group_origin_to_wire(*origin),
+        }),
         Command::AddMembers { by, members, passive } => Wire::AddMembers(log::AddMembers {
             by: by.as_str().to_owned(),
             members: users_to_wire(members),
@@ -173,6 +182,7 @@ fn cleanup_to_wire(command: &CleanupCommand) -> Wire {
         CleanupCommand::CloseDirect { user } => {
             Wire::CloseDirect(log::CloseDirect { user: user.to_string() })
         }
+        CleanupCommand::DeleteDirect => Wire::DeleteDirect(log::DeleteDirect {}),
         CleanupCommand::LeaveChannel { user } => {
             Wire::LeaveChannel(log::LeaveChannel { user: user.to_string() })
         }
@@ -234,6 +244,7 @@ pub(super) fn from_wire(
             passive: create.passive,
             custom: convert::custom_field("create_group.custom", &create.custom)?,
             channel: create.channel,
+            origin: row::group_origin_from_wire(create.origin)?,
         },
         Wire::AddMembers(add) => Command::AddMembers {
             by: convert::user("add_members.by", &add.by)?,
@@ -306,6 +317,7 @@ pub(super) fn from_wire(
         Wire::CloseDirect(close) => Command::Cleanup(CleanupCommand::CloseDirect {
             user: convert::user("close_direct.user", &close.user)?,
         }),
+        Wire::DeleteDirect(_) => Command::Cleanup(CleanupCommand::DeleteDirect),
         Wire::LeaveChannel(leave) => Command::Cleanup(CleanupCommand::LeaveChannel {
             user: convert::user("leave_channel.user", &leave.user)?,
         }),

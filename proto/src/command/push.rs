@@ -1,6 +1,8 @@
 //! Encoding of commands for a user's push registrations.
 
-use chat::{PushCommand, PushId, Seq, UserCommand};
+use bytes::Bytes;
+use chat::{PushAddress, PushClaim, PushCommand, PushId, Seq, UserCommand};
+use prost::Message as _;
 
 use crate::log::{self, user_command::Command as Wire};
 use crate::{DecodeError, convert, row};
@@ -79,4 +81,25 @@ pub(super) fn user_command(
         0 => Err(DecodeError::missing(field)),
         push => Ok(UserCommand::Push { push: PushId(push), command }),
     }
+}
+
+pub(super) fn encode_claim(
+    address: PushAddress,
+    expected: Option<&PushClaim>,
+    claim: Option<&PushClaim>,
+) -> Bytes {
+    let command = log::command::Command::ReplacePushClaim(log::ReplacePushClaim {
+        address: Bytes::copy_from_slice(&address.0),
+        expected: expected.map(row::push_claim_to_wire),
+        claim: claim.map(row::push_claim_to_wire),
+    });
+    log::Command { command: Some(command) }.encode_to_vec().into()
+}
+
+pub(super) fn claim_from_wire(wire: &log::ReplacePushClaim) -> Result<super::Command, DecodeError> {
+    Ok(super::Command::ReplacePushClaim {
+        address: PushAddress(convert::digest("replace_push_claim.address", &wire.address)?.0),
+        expected: wire.expected.as_ref().map(row::push_claim_from_wire).transpose()?,
+        claim: wire.claim.as_ref().map(row::push_claim_from_wire).transpose()?,
+    })
 }

@@ -20,14 +20,29 @@ fn users() -> impl Strategy<Value = BTreeSet<chat::UserId>> {
     proptest::collection::btree_set(user(), 0..4)
 }
 
-fn chat_command() -> impl Strategy<Value = Chat> {
-    let create = (group(), text(20), user(), users(), any::<[bool; 2]>()).prop_map(
+fn create_group() -> impl Strategy<Value = Chat> {
+    (group(), text(20), user(), users(), any::<[bool; 2]>()).prop_map(
         |(group, name, owner, members, [all, channel])| {
             let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
             let (passive, custom) = (false, None);
-            Chat::CreateGroup { group, name, owner, members, history, passive, custom, channel }
+            let origin = all.then_some(chat::GroupOrigin::User);
+            Chat::CreateGroup {
+                group,
+                name,
+                owner,
+                members,
+                history,
+                passive,
+                custom,
+                channel,
+                origin,
+            }
         },
-    );
+    )
+}
+
+fn chat_command() -> impl Strategy<Value = Chat> {
+    let create = create_group();
     let numbers = (0..5_u64, 0..3_u64, proptest::option::of(0..3_u64));
     let send =
         (user(), device(), proptest::option::of(user()), numbers, message_id(), salted_body())
@@ -107,6 +122,7 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
         seq().prop_map(|seq| Cleanup::DeleteMessage { seq }),
         (user(), seq(), any::<u64>().prop_map(ChangeNumber))
             .prop_map(|(user, seq, change)| Cleanup::EraseReaction { user, seq, change }),
+        Just(Cleanup::DeleteDirect),
         user().prop_map(|user| Cleanup::CloseDirect { user }),
         user().prop_map(|user| Cleanup::LeaveChannel { user }),
         users().prop_map(|members| Cleanup::PurgeMembers { members }),

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use chat::{
-    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushId, Seq, UserId,
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushAddress, PushId,
+    Seq, UserId,
 };
 use cluster_config::GroupId;
 
@@ -232,6 +233,8 @@ fields! {
         |id| id.as_bytes(), |raw| Self::from_bytes(&raw.with_slot())?, ConversationId::slot;
     AssetId => Self, Encoding::Fixed(16),
         |id| id.as_bytes(), |raw| Self::from_bytes(raw.bytes)?, AssetId::slot;
+    PushAddress => Self, Encoding::Fixed(32),
+        |address| address.0, |raw| Self(raw.bytes.try_into()?), PushAddress::slot;
     &UserId => UserId, Encoding::Terminated,
         |id| id.as_str(), |raw| UserId::parse(str::from_utf8(raw.bytes)?)?, UserId::slot;
     &MessageId => MessageId, Encoding::Terminated,

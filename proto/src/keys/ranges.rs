@@ -154,6 +154,11 @@ pub fn push_user_range(slot: u16) -> Range<Bytes> {
     KeyBuilder::new(Kind::PushUser).in_slot(slot).prefix_range()
 }
 
+/// Returns the key range of a slot's claims on push addresses.
+pub fn push_claim_range(slot: u16) -> Range<Bytes> {
+    KeyBuilder::new(Kind::PushClaim).in_slot(slot).prefix_range()
+}
+
 /// Returns the key range of a slot's retention index.
 pub fn retention_range(slot: u16) -> Range<Bytes> {
     KeyBuilder::new(Kind::Retention).in_slot(slot).prefix_range()

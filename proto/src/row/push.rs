@@ -2,7 +2,9 @@
 //! conversation that caused a notification) and dead letters (undeliverable notifications).
 
 use bytes::Bytes;
-use chat::{DeadLetter, PushNotification, PushRegistration, PushTarget, Seq, Timestamp};
+use chat::{
+    DeadLetter, PushClaim, PushId, PushNotification, PushRegistration, PushTarget, Seq, Timestamp,
+};
 use prost::Message as _;
 
 use crate::rows::push_target::Target as Wire;
@@ -21,6 +23,29 @@ pub fn encode_push_user(count: u32) -> Bytes {
 pub fn decode_push_user(bytes: &[u8]) -> Result<u32, DecodeError> {
     let row = rows::PushUser::decode(bytes).map_err(DecodeError::for_field("push_user"))?;
     Ok(row.count)
+}
+
+/// Encodes the claim on a push address.
+pub fn encode_push_claim(claim: &PushClaim) -> Bytes {
+    push_claim_to_wire(claim).encode_to_vec().into()
+}
+
+/// Decodes the claim on a push address.
+///
+/// # Errors
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_push_claim(bytes: &[u8]) -> Result<PushClaim, DecodeError> {
+    let row = rows::PushClaim::decode(bytes).map_err(DecodeError::for_field("push_claim"))?;
+    push_claim_from_wire(&row)
+}
+
+pub(crate) fn push_claim_to_wire(claim: &PushClaim) -> rows::PushClaim {
+    rows::PushClaim { user: claim.user.to_string(), push: claim.push.0, at_ms: claim.at.0 }
+}
+
+pub(crate) fn push_claim_from_wire(row: &rows::PushClaim) -> Result<PushClaim, DecodeError> {
+    let user = convert::user("push_claim.user", &row.user)?;
+    Ok(PushClaim { user, push: PushId(row.push), at: Timestamp(row.at_ms) })
 }
 
 /// Encodes a push registration without its notifications, marks and dead letters, which have their

@@ -272,6 +272,8 @@ fn decode_all(bytes: &[u8]) {
     );
     let _ = (decode_push_mark(bytes), decode_push_user(bytes), decode_retention(bytes));
     let _ = decode_name_claim(bytes);
+    let _ = decode_push_claim(bytes);
+    let _ = decode_group_name(bytes);
     let _ = (decode_group_info(bytes), decode_grant_epoch(bytes), decode_scrub(bytes));
 }
 

@@ -93,6 +93,26 @@ pub trait StateMachine: Send + 'static {
     /// Only on a disk failure or a violation of determinism. The process then stops.
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError>;
 
+    /// Like `apply`, on a thread that also sends heartbeats. Returns `None` if it stopped early
+    /// because the rest may take long. The next call is then `finish_apply`, on a blocking thread.
+    ///
+    /// # Errors
+    /// As [`StateMachine::apply`].
+    fn start_apply(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+    ) -> Result<Option<Vec<Vec<Bytes>>>, FatalError> {
+        self.apply(entries).map(Some)
+    }
+
+    /// Applies what `start_apply` has left, and returns the outcomes of all its entries.
+    ///
+    /// # Errors
+    /// As [`StateMachine::apply`].
+    fn finish_apply(&mut self) -> Result<Vec<Vec<Bytes>>, FatalError> {
+        Err(FatalError::new("no apply is unfinished"))
+    }
+
     /// Returns whether the next `apply` may block on the disk, in which case it runs on a blocking
     /// thread.
     fn may_block(&self) -> bool {

@@ -156,7 +156,8 @@ impl StateMachineHandle {
         self.run_blocking(move || guarded.with(operation)).await
     }
 
-    /// Applies entries, on the current thread unless the state machine expects to block.
+    /// Applies entries, on the current thread until the state machine expects to block or to take
+    /// long. Peers declare a node dead whose thread is silent for a fraction of a second.
     pub(crate) async fn apply(
         self: &Arc<Self>,
         entries: Vec<CommittedEntry>,
@@ -165,7 +166,10 @@ impl StateMachineHandle {
         if guarded.machine.may_block() {
             return self.run_blocking(move || guarded.with(|machine| machine.apply(entries))).await;
         }
-        self.catch_failure(|| guarded.with(|machine| machine.apply(entries)))
+        match self.catch_failure(|| guarded.with(|machine| machine.start_apply(entries)))? {
+            Some(outcomes) => Ok(outcomes),
+            None => self.run_blocking(move || guarded.with(|machine| machine.finish_apply())).await,
+        }
     }
 
     /// Runs `work` on the blocking pool so that other tasks on this thread can continue. In

@@ -267,7 +267,9 @@ impl Tables for PackedTables {
                         "value of {} bytes",
                         value.len()
                     );
-                    if bytes >= PACK_BYTES || pack.len() == PACK_VALUES_MAX {
+                    // Reading a small value must not decode a large one.
+                    let needs_own_pack = value.len() >= PACK_BYTES && !pack.is_empty();
+                    if needs_own_pack || bytes >= PACK_BYTES || pack.len() == PACK_VALUES_MAX {
                         packs.put(pack_key(*next_pack), encode_pack(&mut compressor, &pack));
                         (*next_pack, bytes) = (*next_pack + 1, 0);
                         pack.clear();

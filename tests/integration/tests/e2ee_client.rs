@@ -9,8 +9,8 @@ use chat::{DeviceId, GroupId, Seq, UserId};
 use client::store::{SqliteStore, Store as _, StoreOwner};
 use client::{
     ChannelHead, Client, ClientEvent, Config, Consistency, Credentials, EncryptError,
-    EncryptionStatus, HistoryQuery, Inbox, KeyBackupError, KeyBackupState, NewDevice,
-    OutgoingMessage, Recipient, RecoveryKey, Verification, VerifyError,
+    EncryptionStatus, HistoryQuery, IdentityError, IdentityStatus, Inbox, KeyBackupError,
+    KeyBackupState, NewDevice, OutgoingMessage, Recipient, RecoveryKey, Verification,
 };
 use serde_json::json;
 use store::{DataCipher, FsDisk, Journal, JournalConfig, NodeKey, SystemEntropy, journal};
@@ -183,12 +183,6 @@ async fn all_devices_of_two_users_decrypt_and_nodes_store_no_plaintext() {
     for index in [0, 1, 2] {
         devices[index].wait_for_text("bring the blue lantern").await;
     }
-    let number = devices[0].client.safety_number(&user_id("enc-ben")).await.expect("requested");
-    assert!(number.is_some());
-    assert_eq!(
-        number,
-        devices[2].client.safety_number(&user_id("enc-anna")).await.expect("requested")
-    );
 
     // Kill and restart a node, and reopen a device from its store.
     nodes.kill(3).await;
@@ -499,6 +493,7 @@ async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
     .await;
     let risk = phone.client.sign_out_risk().await.expect("known");
     assert!(risk.is_last_device && risk.loses_history(), "{risk:?}");
+    assert_eq!(phone.client.identity_status().await, Ok(IdentityStatus::Approved));
     let key = phone.client.create_key_backup().await.expect("created");
     assert_eq!(phone.client.create_key_backup().await, Err(KeyBackupError::AlreadyExists));
     phone.client.flush_key_backup().await.expect("uploaded");
@@ -515,7 +510,8 @@ async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
     let found = laptop.client.search_messages("HELLO", None, 10).await.expect("searched");
     assert_eq!(found.hits.iter().map(|hit| hit.id).collect::<Vec<_>>(), [kept]);
     let status = laptop.client.key_backup_status().await.expect("known");
-    assert_eq!((status.state, status.entries, status.pending), (KeyBackupState::Active, 3, 0));
+    // The fourth entry is the identity.
+    assert_eq!((status.state, status.entries, status.pending), (KeyBackupState::Active, 4, 0));
 
     let tablet = open(&anna.new_device("tablet").await, "tablet.db");
     tablet.client.replace_key_backup().await.expect("replaced");
@@ -532,15 +528,17 @@ async fn new_device_is_announced_pauses_sending_and_does_not_read_what_it_cannot
     let open = |account: &ExternalClient, name: &str| {
         E2eeDevice::open(&nodes, 1, account, &dir.path().join(name))
     };
-    let (mut anna_device, _ben_device) = (open(&anna, "anna.db"), open(&ben, "ben.db"));
+    let mut anna_device = open(&anna, "anna.db");
+    let ben_device = open(&ben, "ben.db");
     wait_for_key_packages(&ben, 1).await;
     let (client, ben_id) = (anna_device.client.clone(), user_id("pause-ben"));
     let to = Recipient::User(ben_id.clone());
     with_timeout(client.encrypt(to.clone())).await.expect("encrypted");
     let early = client.send(to.clone(), "before the tablet").await.expect("sent");
-    let number = async || client.safety_number(&ben_id).await.expect("running").expect("has keys");
-    let old_number = number().await;
-    client.verify(&to, &ben_id, &old_number).await.expect("current");
+    client.identity_status().await.expect("published");
+    let number = ben_device.client.safety_number(client.user()).await.expect("approved");
+    assert_eq!(client.verify(&ben_id, "12345").await, Err(IdentityError::NotCurrent));
+    client.verify(&ben_id, &number).await.expect("current");
 
     let mut tablet = open(&ben.new_device("tablet").await, "tablet.db");
     tablet.client.conversations(100).await.expect("listed");
@@ -552,11 +550,19 @@ async fn new_device_is_announced_pauses_sending_and_does_not_read_what_it_cannot
     assert_eq!(announced, [NewDevice { user: ben_id.clone(), device }]);
     let waiting = client.enqueue(OutgoingMessage::text(to.clone(), "waits")).await.expect("queued");
     anna_device.wait_for_event(|event| matches!(event, ClientEvent::SendingPaused { .. })).await;
-    assert_eq!(client.verification(&to, &ben_id).await, Ok(Verification::Changed));
-    assert_eq!(client.verify(&to, &ben_id, &old_number).await, Err(VerifyError::NotCurrent));
+    assert_eq!(client.verification(&to, &ben_id).await, Ok(Verification::UnapprovedDevice));
+    assert_eq!(client.device_warnings().await, Ok(announced));
     assert_eq!(client.pending_sends().await.expect("stored").len(), 1);
-    client.verify(&to, &ben_id, &number().await).await.expect("current");
+    let Ok(IdentityStatus::Unapproved(code)) = tablet.client.identity_status().await else {
+        panic!("ben has an identity already")
+    };
+    assert_eq!(client.approve_device(&code).await, Err(IdentityError::WrongCode));
+    ben_device.client.approve_device(&code).await.expect("published");
+    ben_device.client.stop().await;
+    with_timeout(tablet.client.wait_for_approval()).await.expect("approved");
+    assert_eq!(tablet.client.safety_number(client.user()).await, Ok(number));
     let late = with_timeout(waiting).await.expect("sent");
+    assert_eq!(client.verification(&to, &ben_id).await, Ok(Verification::Verified));
 
     tablet
         .wait_for_event(|it| matches!(it, ClientEvent::Message(it) if it.seq == late.seq.0))
@@ -571,4 +577,36 @@ async fn new_device_is_announced_pauses_sending_and_does_not_read_what_it_cannot
         _ => false,
     };
     anna_device.wait_for_event(is_read).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_key_approves_the_only_device_and_a_reset_warns_contacts() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "cross-anna").await;
+    let ben = nodes.create_user(2, "cross-ben").await;
+    let open = |account: &ExternalClient, name: &str| {
+        E2eeDevice::open(&nodes, 0, account, &dir.path().join(name)).client
+    };
+    let phone = open(&anna.new_device("phone").await, "phone.db");
+    let ben = open(&ben, "ben.db");
+    assert_eq!(ben.identity_status().await, Ok(IdentityStatus::Approved));
+    let number = phone.safety_number(ben.user()).await.expect("approved");
+    phone.verify(ben.user(), &number).await.expect("current");
+    let key = phone.create_key_backup().await.expect("created");
+    phone.flush_identity().await.expect("uploaded");
+    phone.logout().await.expect("signed out");
+
+    let laptop = open(&anna, "laptop.db");
+    assert_eq!(laptop.safety_number(ben.user()).await, Err(IdentityError::NotApproved));
+    laptop.restore_key_backup(&key).await.expect("restored");
+    assert_eq!(laptop.safety_number(ben.user()).await, Ok(number.clone()));
+    let to = Recipient::User(ben.user().clone());
+    with_timeout(laptop.encrypt(to.clone())).await.expect("encrypted");
+    assert_eq!(laptop.verification(&to, ben.user()).await, Ok(Verification::Verified));
+
+    ben.reset_identity().await.expect("published");
+    assert_eq!(laptop.verify(ben.user(), &number).await, Err(IdentityError::NotCurrent));
+    assert_eq!(laptop.verification(&to, ben.user()).await, Ok(Verification::Changed));
+    assert_eq!(laptop.paused_by(&to).await, Ok(vec![ben.user().clone()]));
 }

@@ -9,10 +9,14 @@ use proto::time::rfc3339;
 
 use crate::user::encryption::{self, backup_failure};
 use crate::user::input::parse_user;
+use crate::user::verification::{self, identity_failure};
 
 /// Shown when a command needs an open conversation.
 pub(super) const NO_CONVERSATION: &str = "no conversation is open: use /to NAME first";
-const COMMANDS: [&str; 7] = ["edit", "react", "search", "safety", "verify", "unverify", "backup"];
+const COMMANDS: [&str; 10] = [
+    "edit", "react", "search", "safety", "verify", "unverify", "dismiss", "identity", "approve",
+    "backup",
+];
 /// Search results that are shown: few enough to fit on a screen.
 const HITS_MAX: u32 = 10;
 /// How many of the newest messages `/edit` and `/react` consider.
@@ -40,16 +44,23 @@ pub(super) async fn run(
     let output = match (command, to) {
         ("backup", _) => return backup(client, argument).await,
         ("search", _) => return search(client, to, argument).await,
+        ("identity", _) => verification::identity(client, argument).await?,
+        ("approve", _) => verification::approve(client, argument).await?,
         (_, None) => return Err(Failure::usage(NO_CONVERSATION)),
         ("edit", Some(to)) => edit(client, to, argument).await?,
         ("react", Some(to)) => react(client, to, argument).await?,
         ("safety", Some(to)) => {
-            encryption::safety_number(client, to, &member(to, argument)?).await?
+            verification::safety_number(client, to, &member(to, argument)?).await?
         }
         ("verify", Some(to)) => verify(client, to, argument).await?,
+        ("dismiss", Some(to)) => {
+            let user = member(to, argument)?;
+            client.dismiss_warnings(&user).await.map_err(identity_failure)?;
+            format!("dismissed the warnings about the devices of {user} that have left")
+        }
         ("unverify", Some(to)) => {
             let user = member(to, argument)?;
-            client.unverify(&user).await.map_err(|error| request_failure(&error))?;
+            client.unverify(&user).await.map_err(identity_failure)?;
             format!("{user} is not verified: their new devices do not pause sending")
         }
         _ => return Err(Failure::usage(format!("unknown command /{command}: type /help"))),
@@ -77,8 +88,8 @@ async fn verify(client: &Client, to: &Recipient, argument: &str) -> Result<Strin
         return Err(Failure::usage(usage));
     }
     let user = member(to, name)?;
-    client.verify(to, &user, number).await.map_err(|error| Failure::new(Exit::Rejected, error))?;
-    Ok(format!("{user} is verified: sending pauses if they add a device"))
+    client.verify(&user, number).await.map_err(identity_failure)?;
+    Ok(format!("{user} is verified: sending pauses while either of you has an unapproved device"))
 }
 
 /// Returns the newest readable message for which `is_wanted` is true.
@@ -178,7 +189,7 @@ async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure>
 
 fn key_lines(key: RecoveryKey) -> Vec<String> {
     let advice = "this is your recovery key. Keep it safe: it is not shown again, and anyone who has \
-                  it and can sign in as you can read your history";
+                  it and can sign in as you can read your history and approve devices";
     vec![key.to_string(), advice.to_owned()]
 }
 

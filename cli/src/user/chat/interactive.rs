@@ -31,6 +31,7 @@ use super::{
 };
 use crate::user::encryption;
 use crate::user::session::fatal_event;
+use crate::user::verification::{self, VerificationSummary};
 
 /// Messages loaded at once: more than any screen has rows.
 const PAGE_SIZE: u32 = 100;
@@ -45,7 +46,7 @@ const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Shown while a command runs in the background.
 const WORKING_NOTICE: &str = "working…";
 /// Output of `/help`. Any input that is not a command is sent as a message.
-const HELP: [&str; 13] = [
+const HELP: [&str; 16] = [
     "/to NAME         open the conversation with a user or group",
     "/list            list your conversations",
     "/members         list the members of this conversation",
@@ -55,7 +56,10 @@ const HELP: [&str; 13] = [
     "/search WORDS    search this conversation or, in the list, all of them",
     "/encrypt         turn on end-to-end encryption here; this cannot be undone",
     "/safety [NAME]   show the safety number, to compare with the other user",
-    "/verify [NAME] NUMBER, /unverify [NAME]   pause sending if they add a device",
+    "/verify [NAME] NUMBER, /unverify [NAME]   send only to approved devices",
+    "/dismiss [NAME]  remove the warning about an unapproved device",
+    "/identity [wait | reset]   show whether this device is approved, or its code",
+    "/approve CODE    approve a device of your own; never type another's code",
     "/backup [create | restore KEY | replace | delete]   back up encrypted history",
     "/quit, Ctrl-D    quit; unsent messages are kept and sent next time",
     "//…              send a message that starts with /",
@@ -175,7 +179,7 @@ impl<'a> ChatApp<'a> {
             entries: Vec::new(),
             page_stack: Vec::new(),
             is_encrypted: false,
-            paused_notice: None,
+            verification: VerificationSummary::default(),
         });
         self.confirmed_read = Seq(0);
         self.watch_presence().await;
@@ -326,6 +330,7 @@ impl<'a> ChatApp<'a> {
             ClientEvent::Change(_)
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
+            | ClientEvent::VerificationChanged { .. }
             | ClientEvent::MessagesRestored { .. }
             | ClientEvent::ChannelHead(_)
             | ClientEvent::Partial(_)
@@ -384,9 +389,8 @@ impl<'a> ChatApp<'a> {
         pending.retain(|send| !is_stored(send.request.message_id.as_str()));
         let receipts = self.receipts.get(&conversation).copied().unwrap_or_default();
         let unreadable = self.unreadable.get(&conversation).cloned().unwrap_or_default();
-        let changed = client.changed_contacts(&chat_pane.to).await.unwrap_or_default();
-        chat_pane.paused_notice =
-            (!changed.is_empty()).then(|| encryption::paused_notice(&changed));
+        chat_pane.verification =
+            verification::summary(client, &chat_pane.to).await.unwrap_or_default();
         let (messages, is_older_page) = (page.messages, page_end.is_some());
         chat_pane.entries =
             LocalHistory { messages, pending, refused, receipts, unreadable, is_older_page }
@@ -455,11 +459,6 @@ impl<'a> ChatApp<'a> {
             ("list", _) => self.show_list().await,
             ("members", _) => self.ui.notice = vec![self.members_text()],
             ("encrypt", _) => self.ui.notice = vec![self.encrypt().await],
-            // This one needs no request to the cluster.
-            ("safety", _) => {
-                let notice = self.run_action(line).await;
-                self.ui.notice = notice;
-            }
             _ if actions::is_command(line) => self.start_action(line),
             ("help", _) => self.ui.notice = HELP.map(str::to_owned).into(),
             _ => self.ui.notice = vec![format!("unknown command /{command}: type /help")],
@@ -635,6 +634,10 @@ mod tests {
         type_line(&mut app, "/frobnicate").await;
         assert!(screen_text(&app).contains("unknown command /frobnicate"), "{}", screen_text(&app));
         type_line(&mut app, "/safety").await;
+        while app.ui.notice == [WORKING_NOTICE] {
+            let response = app.requests.next().await.expect("the command is running");
+            app.on_response(response).await;
+        }
         assert!(screen_text(&app).contains("not encrypted"), "{}", screen_text(&app));
         assert!(!app.discard_typeahead);
         type_line(&mut app, "/encrypt").await;

@@ -19,8 +19,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::actions;
 use super::input::{self, LineReader};
-use crate::user::encryption;
 use crate::user::message_output::print_event;
+use crate::user::{encryption, verification};
 
 /// How long to wait without any acknowledgement, while no more input is being read.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,14 +33,23 @@ const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends each line of stdin and prints incoming messages, until Ctrl-C at the latest.
 pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> CommandResult {
-    tokio::select! {
+    let result = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => Err(Failure::new(
             Exit::Partial,
             "interrupted. The next `synod chat` sends the saved messages, but the last lines may \
              not have been saved; check with `synod history` after it",
         )),
-        result = Box::pin(send_lines(client, inbox, to)) => result,
+        result = Box::pin(send_lines(client, inbox, to.clone())) => result,
+    };
+    print_verification_notices(client, &to).await;
+    result
+}
+
+/// Prints the pauses and warnings that the full-screen UI would keep on the screen.
+async fn print_verification_notices(client: &Client, to: &Recipient) {
+    for notice in verification::summary(client, to).await.unwrap_or_default().notices {
+        eprintln!("synod: {}", sanitize(&notice));
     }
 }
 
@@ -159,6 +168,9 @@ async fn run_command(
             }
         }
         Err(failure) => report_error(first_error, failure),
+    }
+    if line.starts_with("safety") || line.starts_with("verify") {
+        print_verification_notices(client, to).await;
     }
     Ok(())
 }

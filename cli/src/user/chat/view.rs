@@ -13,6 +13,7 @@ use super::{
     list,
     transcript::{SendStatus, TranscriptEntry},
 };
+use crate::user::verification::VerificationSummary;
 
 /// Rows that do not show messages: the header, the footer and the input line.
 const RESERVED_ROWS: usize = 3;
@@ -59,8 +60,7 @@ pub(super) struct ChatPane {
     pub(super) page_stack: Vec<Seq>,
     /// The conversation is end-to-end encrypted.
     pub(super) is_encrypted: bool,
-    /// Why nothing is sent, while a verified contact has an unverified device.
-    pub(super) paused_notice: Option<String>,
+    pub(super) verification: VerificationSummary,
 }
 
 /// Renders the UI and places the cursor in the input row.
@@ -74,12 +74,14 @@ pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
     let mut lines = vec![header(ui)];
     match &ui.pane {
         Pane::List(summaries) => {
-            lines.extend(list_rows(ui, summaries).into_iter().take(content_rows))
+            let visible = &summaries[..summaries.len().min(content_rows)];
+            lines.extend(list_rows(ui, visible).into_iter().take(content_rows));
         }
         Pane::Chat(chat_pane) => {
-            let message_rows = entry_blocks(ui, chat_pane, width).concat();
-            let hidden = message_rows.len().saturating_sub(content_rows);
-            lines.extend(message_rows.into_iter().skip(hidden));
+            let newest_first = entry_blocks(ui, chat_pane, width).flatten().rev();
+            let mut visible: Vec<_> = newest_first.take(content_rows).collect();
+            visible.reverse();
+            lines.extend(visible);
         }
     }
     lines.extend(notice);
@@ -102,7 +104,7 @@ pub(super) fn oldest_visible_seq(ui: &UiState, (width, height): (usize, usize)) 
     let mut free_rows = height.saturating_sub(RESERVED_ROWS + notice_rows(ui, width).len());
     let blocks = entry_blocks(ui, chat_pane, width);
     let mut oldest = None;
-    for (entry, block) in chat_pane.entries.iter().zip(&blocks).rev() {
+    for (entry, block) in chat_pane.entries.iter().rev().zip(blocks.rev()) {
         // Count the newest message even if it is taller than the screen, so that paging advances.
         if block.len() > free_rows && oldest.is_some() {
             break;
@@ -114,12 +116,12 @@ pub(super) fn oldest_visible_seq(ui: &UiState, (width, height): (usize, usize)) 
 }
 
 fn notice_rows(ui: &UiState, width: usize) -> Vec<Vec<Span>> {
-    let paused = match &ui.pane {
-        Pane::Chat(chat_pane) => chat_pane.paused_notice.as_ref(),
-        Pane::List(_) => None,
+    let lasting = match &ui.pane {
+        Pane::Chat(chat_pane) => chat_pane.verification.notices.as_slice(),
+        Pane::List(_) => &[],
     };
     let lines =
-        paused.into_iter().chain(&ui.notice).flat_map(|line| wrap(line, width.saturating_sub(2)));
+        lasting.iter().chain(&ui.notice).flat_map(|line| wrap(line, width.saturating_sub(2)));
     lines.map(|line| vec![(TextStyle::Accent, line)]).collect()
 }
 
@@ -127,7 +129,11 @@ fn header(ui: &UiState) -> Vec<Span> {
     let (title, encryption_label, status) = match &ui.pane {
         Pane::List(_) => ("conversations", "", String::new()),
         Pane::Chat(chat_pane) => {
-            let encryption_label = if chat_pane.is_encrypted { "   encrypted" } else { "" };
+            let encryption_label = match chat_pane.is_encrypted {
+                true if chat_pane.verification.is_verified => "   encrypted and verified",
+                true => "   encrypted",
+                false => "",
+            };
             (chat_pane.id.as_str(), encryption_label, presence_text(ui, chat_pane))
         }
     };
@@ -198,20 +204,23 @@ fn list_rows(ui: &UiState, summaries: &[list::ConversationSummary]) -> Vec<Vec<S
     (1..).zip(summaries).map(item).collect()
 }
 
-/// Returns the rows of each entry, preceded by a date row whenever the day changes.
-fn entry_blocks(ui: &UiState, chat_pane: &ChatPane, width: usize) -> Vec<Vec<Vec<Span>>> {
-    let mut last_day = String::new();
-    let block = |entry: &TranscriptEntry| {
+/// Returns the rows of each entry, preceded by a date row whenever the day changes. It is lazy,
+/// because one message can have 65,000 rows: take only the entries that fill the screen.
+fn entry_blocks(
+    ui: &UiState,
+    chat_pane: &ChatPane,
+    width: usize,
+) -> impl DoubleEndedIterator<Item = Vec<Vec<Span>>> {
+    chat_pane.entries.iter().enumerate().map(move |(index, entry)| {
         let (day, time) = local_date_time(ui, entry.at_ms);
+        let previous = chat_pane.entries[..index].last();
         let mut rows = Vec::new();
-        if day != last_day {
+        if previous.is_none_or(|previous| local_date_time(ui, previous.at_ms).0 != day) {
             rows.push(vec![(TextStyle::Faint, format!("{:INDENT$}{day}", ""))]);
-            last_day = day;
         }
         rows.extend(entry_rows(entry, &time, width));
         rows
-    };
-    chat_pane.entries.iter().map(block).collect()
+    })
 }
 
 /// Renders one message: time, sender, wrapped text and, for the user's own messages, the status.
@@ -300,7 +309,7 @@ pub(super) mod tests {
 
     fn ui_with(entries: Vec<TranscriptEntry>) -> UiState {
         let chat_pane = ChatPane {
-            paused_notice: None,
+            verification: VerificationSummary::default(),
             to: Recipient::User(UserId::parse("bob").expect("a valid ID")),
             id: "bob".to_owned(),
             members: Vec::new(),

@@ -81,7 +81,9 @@ impl EncryptionState {
     /// Returns when the keys may have new work.
     pub(super) fn timeout(&self) -> Option<Duration> {
         let keys = self.keys.as_ref().filter(|_| self.caught_up)?;
-        keys.next_deadline(self.last_polled).into_iter().chain(self.next_package_check).min()
+        let request = keys.next_deadline(self.last_polled);
+        let lookup = keys.next_lookup_deadline(self.last_polled);
+        [request, lookup, self.next_package_check].into_iter().flatten().min()
     }
 
     pub(super) fn on_connection_lost(&mut self) {
@@ -114,7 +116,10 @@ impl Core {
 
     /// Tells the keys that a message is about to be sent to the conversation.
     pub(super) fn track_conversation(&mut self, conversation: ConversationId, to: &SendTarget) {
-        self.with_keys(|keys| keys.track(conversation, to));
+        self.with_keys(|keys| {
+            keys.note_activity(conversation);
+            keys.track(conversation, to)
+        });
     }
 
     /// Starts encrypting a conversation. The ticket completes when the device has its keys or gives
@@ -147,7 +152,7 @@ impl Core {
         conversation: ConversationId,
         to: &SendTarget,
     ) -> Option<bool> {
-        self.track_conversation(conversation, to);
+        self.with_keys(|keys| keys.track(conversation, to));
         self.flush(now);
         self.encryption.keys.as_ref().map_or(Some(false), |keys| keys.is_encrypted(conversation))
     }
@@ -165,12 +170,17 @@ impl Core {
         self.flush(now);
     }
 
-    /// Emits an event for each send queue that has started to wait for a contact's verification.
+    /// Emits an event for each send queue that has started to wait for a verification or an
+    /// approval, and one if the state of verification has changed.
     pub(super) fn report_paused_queues(&mut self) {
-        let Some(keys) = &self.encryption.keys else { return };
+        let Some(keys) = &mut self.encryption.keys else { return };
+        if let Some(warnings) = keys.take_trust_change() {
+            self.incoming.push_back(ClientEvent::VerificationChanged { warnings });
+            self.persistence.needs_sync = true;
+        }
         let reported = std::mem::take(&mut self.encryption.paused);
         for &conversation in self.outbox.awaiting_keys() {
-            let users = keys.changed_contacts(conversation);
+            let users = keys.lastingly_paused_by(conversation);
             if users.is_empty() {
                 continue;
             }
@@ -288,7 +298,11 @@ impl Core {
             self.persistence.needs_sync = true;
         }
         while self.encryption.caught_up && self.encryption.requests.len() < KEY_REQUESTS_MAX {
-            let Some(key_request) = keys.next_request(now) else { break };
+            let Some(key_request) = keys.next_request(now).or_else(|| keys.next_lookup(now)) else {
+                break;
+            };
+            // The private keys of a package, and of the identity in it, must outlast a crash.
+            self.persistence.needs_sync |= matches!(key_request, KeyRequest::PublishPackage(_));
             self.encryption.last_request_id += 1;
             self.encryption.requests.insert(self.encryption.last_request_id, key_request.clone());
             self.actions
@@ -458,7 +472,9 @@ impl Core {
     /// Drops the cached ciphertext of a completed send and returns its MLS epoch, if it was
     /// encrypted.
     pub(super) fn take_send_epoch(&mut self, ticket: Ticket, receipt: &SendReceipt) -> Option<u64> {
-        let payload = self.encryption.keys.as_mut()?.finish_send(receipt.conversation, ticket)?;
+        let keys = self.encryption.keys.as_mut()?;
+        let payload = keys.finish_send(receipt.conversation, ticket)?;
+        keys.on_ciphertext_stored(receipt.conversation, receipt.seq.0);
         if payload.silent {
             self.encryption.new_relations.push(receipt.canonical_id());
         }
@@ -493,6 +509,9 @@ impl Core {
                 DecryptOutcome::Plaintext => continue,
                 DecryptOutcome::NewBody(body) => {
                     message.body = Some(*body);
+                    if encryption_status::is_notice(message) {
+                        message.state = None;
+                    }
                     self.persistence.records.push(Record::Message(Box::new(message.clone())));
                     announcements.extend(announcement(id.conversation, message));
                 }
@@ -634,7 +653,7 @@ fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message)
             );
         }
     };
-    let sender = UserId::parse(&message.sender).ok();
+    let sender = UserId::parse(&message.sender).ok().filter(|_| keys.is_addressed_to(id, message));
     let sender = sender.map(|user| DeviceIdentity { user, device: chat::DeviceId(message.device) });
     let decrypted = sender
         .ok_or(UnreadableReason::AuthenticationFailed)

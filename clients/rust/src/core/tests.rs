@@ -4,6 +4,7 @@ mod changes;
 mod cluster;
 mod connections;
 mod delivery;
+mod hostile_node;
 mod outbox;
 mod persistence;
 mod properties;

@@ -6,7 +6,7 @@ use api_types::scalars::Base64;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chat::{CanonicalId, Seq, UserId};
-use proto::frames::{self, BackedUpContact, BackedUpMessage};
+use proto::frames::{self, BackedUpContact, BackedUpIdentity, BackedUpMessage};
 use sha2::{Digest as _, Sha256};
 
 use super::key::BackupKey;
@@ -23,6 +23,8 @@ const OVERHEAD_BYTES: usize = 28;
 /// The cluster's limit on an entry id.
 const ENTRY_ID_BYTES_MAX: usize = 160;
 pub(super) const MESSAGE_PREFIX: &str = "m/";
+pub(super) const IDENTITY_PREFIX: &str = "i/";
+/// Only version 0.1 writes these entries.
 pub(super) const CONTACT_PREFIX: &str = "v/";
 
 /// A message's id with the plaintext of its entry.
@@ -48,20 +50,30 @@ pub(super) fn encrypt(
     KeyBackupEntry { id, data: Base64(STANDARD.encode(data)) }
 }
 
-/// Returns the entry of `contact` in the backup of `user`.
-pub(super) fn encrypt_contact(
+fn fits_entry_id(owner: &UserId) -> bool {
+    IDENTITY_PREFIX.len() + owner.as_str().len() <= ENTRY_ID_BYTES_MAX
+}
+
+pub(crate) fn identity_entry_id(owner: &UserId) -> String {
+    match fits_entry_id(owner) {
+        true => format!("{IDENTITY_PREFIX}{owner}"),
+        // No user id contains a space.
+        false => format!("{IDENTITY_PREFIX} {}", hex::encode(Sha256::digest(owner.as_str()))),
+    }
+}
+
+/// Returns the entry for the identity of `owner` in the backup of `user`.
+pub(super) fn encrypt_identity(
     key: &BackupKey,
     user: &UserId,
-    contact: &UserId,
-    content: &BackedUpContact,
+    owner: &UserId,
+    content: &BackedUpIdentity,
 ) -> KeyBackupEntry {
-    let (mut id, mut content) = (format!("{CONTACT_PREFIX}{contact}"), content.clone());
-    if id.len() > ENTRY_ID_BYTES_MAX {
-        // No user id contains a space.
-        id = format!("{CONTACT_PREFIX} {}", hex::encode(Sha256::digest(contact.as_str())));
-        content.user = contact.to_string();
+    let mut content = content.clone();
+    if !fits_entry_id(owner) {
+        content.user = owner.to_string();
     }
-    encrypt(key, user, id, &content)
+    encrypt(key, user, identity_entry_id(owner), &content)
 }
 
 fn decrypt<T: prost::Message + Default>(
@@ -85,15 +97,32 @@ pub(super) fn decrypt_message(
 }
 
 /// Returns `None` if the entry is damaged.
+pub(super) fn decrypt_identity(
+    key: &BackupKey,
+    user: &UserId,
+    entry: &KeyBackupEntry,
+) -> Option<(UserId, BackedUpIdentity)> {
+    let mut content: BackedUpIdentity = decrypt(key, user, entry)?;
+    let owner = entry_owner(entry, IDENTITY_PREFIX, &std::mem::take(&mut content.user))?;
+    Some((owner, content))
+}
+
+/// Returns the contact in an entry of version 0.1 and whether they were verified, or `None` if the
+/// entry is damaged.
 pub(super) fn decrypt_contact(
     key: &BackupKey,
     user: &UserId,
     entry: &KeyBackupEntry,
-) -> Option<(UserId, BackedUpContact)> {
-    let mut content: BackedUpContact = decrypt(key, user, entry)?;
-    let long_id = Some(std::mem::take(&mut content.user)).filter(|id| !id.is_empty());
-    let contact = long_id.as_deref().or(entry.id.strip_prefix(CONTACT_PREFIX))?;
-    Some((UserId::parse(contact).ok()?, content))
+) -> Option<(UserId, bool)> {
+    let content: BackedUpContact = decrypt(key, user, entry)?;
+    Some((entry_owner(entry, CONTACT_PREFIX, &content.user)?, !content.signature_keys.is_empty()))
+}
+
+/// Returns the user that an entry is about. A node can list an entry of another kind, whose fields
+/// would be misread, so the prefix must match even if the content has the user's `long_id`.
+fn entry_owner(entry: &KeyBackupEntry, prefix: &str, long_id: &str) -> Option<UserId> {
+    let name = entry.id.strip_prefix(prefix)?;
+    UserId::parse(if long_id.is_empty() { name } else { long_id }).ok()
 }
 
 /// Returns the first due messages that fit in one request, and whether more may be due.

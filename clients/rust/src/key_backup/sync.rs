@@ -12,17 +12,18 @@ use serde_json::json;
 use transport::http::Method;
 
 use super::entries::{
-    self, BATCH_ENTRIES_MAX, CONTACT_PREFIX, MESSAGE_PREFIX, MessageEntry, RestorePlan,
-    message_entry_id, parse_message_entry_id,
+    self, BATCH_ENTRIES_MAX, CONTACT_PREFIX, IDENTITY_PREFIX, MESSAGE_PREFIX, MessageEntry,
+    RestorePlan, message_entry_id, parse_message_entry_id,
 };
 use super::{BackupKey, KeyBackupError, RestoreReport, StoredBackup};
+use crate::keys::TrustStore;
 use crate::rest::encode_segment;
 use crate::store::{KeyBackupMark, Record};
 use crate::{
     Client, ClientEvent, Consistency, HistoryQuery, MessagePage, Recipient, RequestError, RestError,
 };
 
-const ENTRIES_PATH: &str = "/v1/users/me/key-backup/entries";
+pub(crate) const ENTRIES_PATH: &str = "/v1/users/me/key-backup/entries";
 /// The largest page of history.
 const HISTORY_PAGE_MESSAGES: u32 = 100;
 
@@ -43,16 +44,16 @@ impl BackupSync<'_> {
         if download && needs_restore {
             self.restore().await?;
         } else if download {
-            self.download_contacts().await?;
+            self.download_identities().await?;
             self.fill_missing().await?;
         }
-        self.upload_contacts().await?;
+        self.upload_identities().await?;
         self.upload_messages().await
     }
 
     /// Reads every entry.
     pub(super) async fn restore(&self) -> Result<RestoreReport, KeyBackupError> {
-        let mut report = RestoreReport { restored: 0, damaged: self.download_contacts().await? };
+        let mut report = RestoreReport { restored: 0, damaged: self.download_identities().await? };
         let mut after = Some(String::new());
         while let Some(position) = after {
             let page = self.list(MESSAGE_PREFIX, &position, BATCH_ENTRIES_MAX).await?;
@@ -142,42 +143,62 @@ impl BackupSync<'_> {
         }
     }
 
-    /// Merges the backup's contacts into the device's. Returns the number of damaged entries.
-    async fn download_contacts(&self) -> Result<usize, KeyBackupError> {
-        let (mut after, mut damaged) = (Some(String::new()), 0);
-        while let Some(position) = after {
-            let page = self.list(CONTACT_PREFIX, &position, BATCH_ENTRIES_MAX).await?;
-            for entry in &page.entries {
-                let Some((user, contact)) =
-                    entries::decrypt_contact(&self.key, &self.client.user, entry)
-                else {
-                    damaged += 1;
-                    continue;
-                };
-                self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
+    /// Merges the backup's identities into the device's. Returns the number of damaged entries.
+    async fn download_identities(&self) -> Result<usize, KeyBackupError> {
+        let mut damaged = 0;
+        for prefix in [IDENTITY_PREFIX, CONTACT_PREFIX] {
+            let mut after = Some(String::new());
+            while let Some(position) = after {
+                let page = self.list(prefix, &position, BATCH_ENTRIES_MAX).await?;
+                for entry in &page.entries {
+                    damaged += usize::from(!self.merge_identity(entry).await?);
+                }
+                if !page.entries.is_empty() {
+                    // An empty commit stores the identities that were just merged.
+                    self.client.commit(Vec::new(), Vec::new()).await?;
+                }
+                after = page.next;
             }
-            if !page.entries.is_empty() {
-                // An empty commit stores the contacts that were just merged.
-                self.client.commit(Vec::new(), Vec::new()).await?;
-            }
-            after = page.next;
         }
         Ok(damaged)
     }
 
-    async fn upload_contacts(&self) -> Result<(), KeyBackupError> {
-        let due = self.client.with_keys(|keys| keys.contacts_to_upload()).await?;
+    /// Returns false if the entry is damaged.
+    async fn merge_identity(&self, entry: &KeyBackupEntry) -> Result<bool, RequestError> {
+        let user = &self.client.user;
+        if let Some((owner, identity)) = entries::decrypt_identity(&self.key, user, entry) {
+            self.change_trust(move |trust| trust.merge_entry(&owner, &identity)).await?;
+            return Ok(true);
+        }
+        let Some((contact, was_verified)) = entries::decrypt_contact(&self.key, user, entry) else {
+            return Ok(false);
+        };
+        if was_verified {
+            self.change_trust(move |trust| trust.merge_legacy_entry(&contact)).await?;
+        }
+        Ok(true)
+    }
+
+    async fn change_trust(
+        &self,
+        change: impl FnOnce(&mut TrustStore) + Send + 'static,
+    ) -> Result<(), RequestError> {
+        self.client.with_keys(|keys| keys.change_trust(change)).await.map(drop)
+    }
+
+    async fn upload_identities(&self) -> Result<(), KeyBackupError> {
+        let due = self.client.with_keys(|keys| keys.trust().entries_to_upload()).await?;
         if due.is_none_or(|due| due.is_empty()) {
             return Ok(());
         }
         // Another device may have uploaded a later version, which must not be overwritten.
-        self.download_contacts().await?;
-        let due = self.client.with_keys(|keys| keys.contacts_to_upload()).await?;
-        for (user, contact) in due.unwrap_or_default() {
-            let entry = entries::encrypt_contact(&self.key, &self.client.user, &user, &contact);
+        self.download_identities().await?;
+        let due = self.client.with_keys(|keys| keys.trust().entries_to_upload()).await?;
+        for (owner, identity) in due.unwrap_or_default() {
+            let entry = entries::encrypt_identity(&self.key, &self.client.user, &owner, &identity);
             self.update(vec![entry], Vec::new()).await?;
-            // Merging the same version marks the contact as uploaded.
-            self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
+            // Merging the same version marks it as uploaded.
+            self.change_trust(move |trust| trust.merge_entry(&owner, &identity)).await?;
         }
         Ok(())
     }

@@ -107,13 +107,34 @@ fn entries_of_deleted_and_expired_messages_are_deleted_instead_of_restored() {
 #[test]
 fn contact_is_backed_up_whatever_the_length_of_its_id() {
     let key = BackupKey::derive(&VECTOR.parse().expect("valid"));
-    let content = frames::BackedUpContact { changed_at: 7, ..Default::default() };
+    let content = frames::BackedUpIdentity { changed_at: 7, ..Default::default() };
     for length in [1, 158, 159, 255] {
         let contact = user(&"a".repeat(length));
-        let entry = entries::encrypt_contact(&key, &user("anna"), &contact, &content);
+        let entry = entries::encrypt_identity(&key, &user("anna"), &contact, &content);
         assert!(chat::BackupEntryId::parse(&entry.id).is_ok(), "{}", entry.id);
-        assert_eq!(entry.id.starts_with("v/a"), length <= 158);
-        let restored = entries::decrypt_contact(&key, &user("anna"), &entry);
+        assert_eq!(entry.id.starts_with("i/a"), length <= 158);
+        let restored = entries::decrypt_identity(&key, &user("anna"), &entry);
         assert_eq!(restored, Some((contact, content.clone())));
     }
+}
+
+#[test]
+fn contact_of_version_0_1_is_read_but_never_as_an_identity() {
+    let key = BackupKey::derive(&VECTOR.parse().expect("valid"));
+    for signature_keys in [vec![], vec![Bytes::from_static(&[1; 32])]] {
+        let expected = (user("ben"), !signature_keys.is_empty());
+        let content = frames::BackedUpContact { signature_keys, ..Default::default() };
+        let entry = entries::encrypt(&key, &user("anna"), "v/ben".into(), &content);
+        assert_eq!(entries::decrypt_contact(&key, &user("anna"), &entry), Some(expected));
+        assert_eq!(entries::decrypt_identity(&key, &user("anna"), &entry), None);
+    }
+}
+
+#[test]
+fn approval_code_matches_the_test_vector() {
+    let text = "000G-40R4-0M30-E209-185G-R38E";
+    let code: crate::ApprovalCode = text.parse().expect("valid");
+    assert_eq!(code.to_string(), text);
+    assert_eq!(code.key().id().0, "f4b9d8d04fd2069f32fdece97d571631");
+    assert_eq!(VECTOR.parse::<crate::ApprovalCode>(), Err(crate::IdentityError::InvalidCode));
 }

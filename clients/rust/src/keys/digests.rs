@@ -1,25 +1,30 @@
 //! Values derived by hashing: the safety number that two users compare, and the message id of a
 //! handshake.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use chat::UserId;
 use openmls::prelude::{HashType, OpenMlsCrypto as _, OpenMlsProvider as _};
 use openmls_rust_crypto::OpenMlsRustCrypto;
-
-use super::DeviceIdentity;
 
 /// Number of five-digit groups in a safety number.
 const DIGIT_GROUPS: usize = 12;
 
-/// Returns the safety number of these devices and their signature keys, as twelve groups of five
-/// digits. Devices that see the same set compute the same number.
-pub(super) fn safety_number(devices: &BTreeSet<(DeviceIdentity, Vec<u8>)>) -> String {
-    let mut input = Vec::new();
-    for (member, key) in devices {
-        for part in [&member.to_bytes(), key] {
-            input.extend((part.len() as u64).to_be_bytes());
-            input.extend(part);
-        }
+/// Concatenates `parts`, each preceded by its length as 8 big-endian bytes.
+pub(super) fn encode(parts: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for part in parts {
+        bytes.extend((part.len() as u64).to_be_bytes());
+        bytes.extend(*part);
+    }
+    bytes
+}
+
+/// Returns the safety number of two users' identity keys, as twelve groups of five digits.
+pub(super) fn safety_number(identities: &BTreeMap<&UserId, &[u8]>) -> String {
+    let mut input = encode(&[b"synod safety number v2"]);
+    for (user, key) in identities {
+        input.extend(encode(&[user.as_str().as_bytes(), key]));
     }
     let digest = digest(HashType::Sha2_512, &input);
     let to_integer =
@@ -40,29 +45,14 @@ fn digest(kind: HashType, bytes: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use chat::{DeviceId, UserId};
-
     use super::*;
 
     #[test]
-    fn safety_number_depends_on_every_device_and_key() {
-        let member = |name: &str, device| DeviceIdentity {
-            user: UserId::parse(name).expect("valid"),
-            device: DeviceId(device),
-        };
-        let devices =
-            BTreeSet::from([(member("anna", 1), vec![1; 32]), (member("ben", 2), vec![2; 32])]);
-        let number = safety_number(&devices);
-        assert_eq!(number.len(), DIGIT_GROUPS * 6 - 1, "{number}");
-        assert!(number.bytes().all(|byte| byte.is_ascii_digit() || byte == b' '));
-        let mut other = devices.clone();
-        other.insert((member("ben", 3), vec![2; 32]));
-        assert_ne!(safety_number(&other), number, "an extra device changes the number");
-        let mut other = devices.clone();
-        other.insert((member("ben", 2), vec![0; 32]));
-        assert_ne!(safety_number(&other), number, "a second key of a device changes the number");
-        let other =
-            BTreeSet::from([(member("anna", 1), vec![1; 32]), (member("ben", 2), vec![3; 32])]);
-        assert_ne!(safety_number(&other), number, "a different key changes the number");
+    fn safety_number_matches_the_test_vector() {
+        let [anna, ben] = ["anna", "ben"].map(|name| UserId::parse(name).expect("valid"));
+        assert_eq!(
+            safety_number(&BTreeMap::from([(&ben, &[2; 32][..]), (&anna, &[1; 32][..])])),
+            "48715 97706 33830 78534 42766 80101 16690 46013 49036 24888 64306 35911"
+        );
     }
 }

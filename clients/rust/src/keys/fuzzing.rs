@@ -8,7 +8,7 @@ use chat::{ConversationId, DeviceId, UserId};
 use super::device::{LocalDevice, parse_key_package};
 use super::group::OpenMlsGroup;
 use super::key_store::{KeyStore, SecretMap};
-use super::{DeviceIdentity, KeysError};
+use super::{DeviceIdentity, DeviceList, KeysError};
 
 /// A device in a group, and one valid sample of each kind of input: application message, commit,
 /// Welcome, GroupInfo and key package.
@@ -81,7 +81,11 @@ pub(crate) fn process_input(bytes: &[u8]) {
                 *id,
                 bytes,
             )),
-            _ => drop(parse_key_package(key_store.provider(), bytes)),
+            _ => {
+                drop(parse_key_package(key_store.provider(), bytes));
+                let publisher = device.identity();
+                DeviceList::parse(&publisher.user, &[(publisher.clone(), bytes.to_vec())]);
+            }
         }
     });
 }

@@ -1,19 +1,21 @@
 //! Wrapper around an OpenMLS group: creating, joining, committing, encrypting and decrypting, with
 //! messages as bytes. The `group_state` module decides when to do each.
 
+use chat::limits::HANDSHAKE_BYTES_MAX;
 use chat::{ConversationId, Epoch, mls_base_epoch, mls_group_id};
 use openmls::messages::group_info::VerifiableGroupInfo;
-use openmls::prelude::tls_codec::{Deserialize as _, Serialize as _, Size as _};
+use openmls::prelude::tls_codec::{Serialize as _, Size as _};
 use openmls::prelude::{
     BasicCredential, CommitMessageBundle, Credential, GroupId, KeyPackage, LeafNodeIndex,
     MIXED_PLAINTEXT_WIRE_FORMAT_POLICY, MlsGroup, MlsGroupJoinConfig, MlsMessageBodyIn,
-    MlsMessageIn, MlsMessageOut, OpenMlsProvider as _, OpenMlsSignaturePublicKey,
-    ProcessedMessageContent, SenderRatchetConfiguration, StagedWelcome, Verifiable as _,
+    MlsMessageOut, OpenMlsProvider as _, OpenMlsSignaturePublicKey, ProcessedMessageContent,
+    Sender, SenderRatchetConfiguration, StagedWelcome, Verifiable as _,
 };
+use proto::mls::{LEAVES_MAX, MessageKind};
 
 use super::device::{CIPHER_SUITE, LocalDevice};
 use super::key_store::KeyStore;
-use super::{DeviceIdentity, KeysError};
+use super::{DeviceIdentity, KeysError, limits};
 
 /// Number of past epochs whose messages can still be decrypted. The cluster accepts messages from
 /// the same number of past epochs.
@@ -25,8 +27,10 @@ const OUT_OF_ORDER_MAX: u32 = 32;
 const SKIPPED_MAX: u32 = 2000;
 /// Messages are padded to a multiple of this size, so their length reveals less.
 const PADDING_BYTES: usize = 64;
+/// Bytes of a leaf's index and its Ed25519 key, in the stored keys of a past epoch.
+const LEAF_KEY_BYTES: usize = 4 + 32;
 /// Bytes of an `MLSMessage` before its body: the version and the wire format.
-const HEADER_BYTES: usize = 4;
+pub(super) const HEADER_BYTES: usize = 4;
 
 /// A serialized commit with its Welcome (empty if it adds no device) and the new epoch's GroupInfo.
 pub(super) struct CommitBundle {
@@ -35,10 +39,19 @@ pub(super) struct CommitBundle {
     pub(super) group_info: Vec<u8>,
 }
 
+impl CommitBundle {
+    /// Whether the cluster would refuse this handshake for its size.
+    pub(super) fn is_oversized(&self) -> bool {
+        self.commit.len() + self.welcome.len() + self.group_info.len() > HANDSHAKE_BYTES_MAX
+    }
+}
+
 /// A decrypted application message, with its authenticated sender and additional authenticated
 /// data.
 pub(super) struct DecryptedMessage {
     pub(super) sender: DeviceIdentity,
+    /// The key that signed the message. Empty in an epoch that ended under version 0.1.
+    pub(super) sender_key: Vec<u8>,
     pub(super) aad: Vec<u8>,
     pub(super) content: Vec<u8>,
 }
@@ -95,8 +108,7 @@ impl OpenMlsGroup {
         id: ConversationId,
         welcome: &[u8],
     ) -> Result<Option<OpenMlsGroup>, KeysError> {
-        let message =
-            MlsMessageIn::tls_deserialize_exact(welcome).map_err(KeysError::invalid_input)?;
+        let message = limits::parse_message(welcome, MessageKind::Welcome)?;
         let MlsMessageBodyIn::Welcome(welcome) = message.extract() else {
             return Err(KeysError::InvalidInput("the MLS message is not a Welcome".to_owned()));
         };
@@ -106,6 +118,7 @@ impl OpenMlsGroup {
             Err(openmls::prelude::WelcomeError::NoMatchingKeyPackage) => return Ok(None),
             other => other.map_err(KeysError::invalid_input)?,
         };
+        limits::check_welcome_info(joining.processed_welcome().unverified_group_info())?;
         // The leaves of long-time members are older than the lifetime of a key package.
         let joining =
             joining.skip_lifetime_validation().build().map_err(KeysError::invalid_input)?;
@@ -146,6 +159,7 @@ impl OpenMlsGroup {
         removals: Vec<LeafNodeIndex>,
         additions: Vec<KeyPackage>,
     ) -> Result<CommitBundle, KeysError> {
+        limits::check_additions(&additions)?;
         // Packages that are valid one by one can conflict, for example by sharing a key. They must
         // not block the change: the devices that are left out join by an external commit.
         self.stage_commit(key_store, device, removals.clone(), additions)
@@ -177,6 +191,7 @@ impl OpenMlsGroup {
 
     /// Advances to the next epoch after the cluster accepted the staged commit.
     pub(super) fn merge_pending_commit(&mut self, key_store: &KeyStore) -> Result<(), KeysError> {
+        self.store_leaf_keys(key_store);
         self.mls.merge_pending_commit(key_store.provider()).map_err(KeysError::failed)
     }
 
@@ -191,8 +206,7 @@ impl OpenMlsGroup {
         key_store: &KeyStore,
         commit: &[u8],
     ) -> Result<bool, KeysError> {
-        let message =
-            MlsMessageIn::tls_deserialize_exact(commit).map_err(KeysError::invalid_input)?;
+        let message = limits::parse_message(commit, MessageKind::Commit)?;
         let message = message.try_into_protocol_message().map_err(KeysError::invalid_input)?;
         let processed = self
             .mls
@@ -200,6 +214,7 @@ impl OpenMlsGroup {
             .map_err(KeysError::invalid_input)?;
         match processed.into_content() {
             ProcessedMessageContent::StagedCommitMessage(staged) => {
+                self.store_leaf_keys(key_store);
                 let merged = self.mls.merge_staged_commit(key_store.provider(), *staged);
                 merged.map_err(KeysError::failed)?;
                 Ok(self.mls.is_active())
@@ -229,8 +244,7 @@ impl OpenMlsGroup {
         key_store: &KeyStore,
         ciphertext: &[u8],
     ) -> Result<DecryptedMessage, KeysError> {
-        let message =
-            MlsMessageIn::tls_deserialize_exact(ciphertext).map_err(KeysError::invalid_input)?;
+        let message = limits::parse_message(ciphertext, MessageKind::Application)?;
         let message = message.try_into_protocol_message().map_err(KeysError::invalid_input)?;
         let processed = self
             .mls
@@ -239,10 +253,13 @@ impl OpenMlsGroup {
         let sender = credential_identity(processed.credential()).ok_or_else(|| {
             KeysError::InvalidInput("the sender's credential does not identify a device".to_owned())
         })?;
+        let sender_key = self
+            .sender_key(key_store, processed.epoch().as_u64(), processed.sender())
+            .unwrap_or_default();
         let aad = processed.aad().to_vec();
         match processed.into_content() {
             ProcessedMessageContent::ApplicationMessage(message) => {
-                Ok(DecryptedMessage { sender, aad, content: message.into_bytes() })
+                Ok(DecryptedMessage { sender, sender_key, aad, content: message.into_bytes() })
             }
             _ => Err(KeysError::InvalidInput(
                 "the MLS message is not an application message".to_owned(),
@@ -250,9 +267,46 @@ impl OpenMlsGroup {
         }
     }
 
+    /// Keeps the signature keys of the epoch that is about to end. OpenMLS reports only the
+    /// credential of a sender in a past epoch, and any leaf can claim any credential.
+    fn store_leaf_keys(&self, key_store: &KeyStore) {
+        let epoch = self.mls.epoch().as_u64();
+        let mut keys = Vec::new();
+        for leaf in self.mls.members() {
+            let mut record = [&leaf.index.u32().to_be_bytes()[..], &leaf.signature_key].concat();
+            record.resize(LEAF_KEY_BYTES, 0);
+            keys.extend(record);
+        }
+        key_store.put_mls_value(&leaf_keys_name(epoch), Some(keys));
+        if let Some(expired) = epoch.checked_sub(PAST_EPOCHS as u64) {
+            key_store.put_mls_value(&leaf_keys_name(expired), None);
+        }
+    }
+
+    /// Returns the signature key that `sender` had in the MLS epoch `epoch`.
+    fn sender_key(&self, key_store: &KeyStore, epoch: u64, sender: &Sender) -> Option<Vec<u8>> {
+        let Sender::Member(index) = sender else { return None };
+        if epoch == self.mls.epoch().as_u64() {
+            return self.mls.member_at(*index).map(|leaf| leaf.signature_key);
+        }
+        let keys = key_store.mls_value(&leaf_keys_name(epoch))?;
+        let mut records = keys.chunks_exact(LEAF_KEY_BYTES);
+        records.find_map(|it| it.strip_prefix(&index.u32().to_be_bytes())).map(<[u8]>::to_vec)
+    }
+
     /// The current epoch, as the conversation counts it.
     pub(super) fn epoch(&self) -> u64 {
         self.base.saturating_add(self.mls.epoch().as_u64())
+    }
+
+    /// Whether the tree exceeds [`LEAVES_MAX`], as one that version 0.1 stored can.
+    pub(super) fn is_too_wide(&self) -> bool {
+        self.mls.members().any(|member| member.index.usize() >= LEAVES_MAX)
+    }
+
+    /// Whether this device's leaf is that of `package`.
+    pub(super) fn was_added_with(&self, package: &KeyPackage) -> bool {
+        self.mls.own_leaf_node() == Some(package.leaf_node())
     }
 
     pub(super) fn base(&self) -> u64 {
@@ -306,12 +360,16 @@ impl OpenMlsGroup {
     }
 }
 
+fn leaf_keys_name(epoch: u64) -> String {
+    format!("leaf-keys/{epoch:016x}")
+}
+
 fn group_id(id: ConversationId, base: u64) -> GroupId {
     GroupId::from_slice(&mls_group_id(id, Epoch(base)))
 }
 
 fn parse_group_info(bytes: &[u8]) -> Result<VerifiableGroupInfo, KeysError> {
-    match MlsMessageIn::tls_deserialize_exact(bytes).map_err(KeysError::invalid_input)?.extract() {
+    match limits::parse_message(bytes, MessageKind::GroupInfo)?.extract() {
         MlsMessageBodyIn::GroupInfo(group_info) => Ok(group_info),
         _ => Err(KeysError::invalid_input("the MLS message is not a GroupInfo")),
     }

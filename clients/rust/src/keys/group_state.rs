@@ -17,7 +17,7 @@ use prost::Message as _;
 use proto::frame::SendTarget;
 use proto::frames;
 
-use super::device::LocalDevice;
+use super::device::{LocalDevice, parse_key_package};
 use super::group::{CommitBundle, DecryptedMessage, OpenMlsGroup, PAST_EPOCHS};
 use super::key_store::{KeyStore, SecretChanges, SecretMap};
 use super::metadata::{
@@ -68,6 +68,10 @@ impl MlsGroupState {
             // A superseded handshake is not resent after a restart, so no response will arrive.
             state.metadata.pending_handshake = None;
         }
+        if state.group.as_ref().is_some_and(OpenMlsGroup::is_too_wide) {
+            state.handshake_refused(true)?;
+            state.leave();
+        }
         if state.key_store.entry(KNOWN_KEYS_ENTRY).is_none() {
             // An earlier release joined the group without recording its keys.
             state.record_tree();
@@ -101,6 +105,7 @@ impl MlsGroupState {
     /// Marks the encrypted message at `seq` as processed. Returns false if it had been processed
     /// before.
     pub(super) fn mark_processed(&mut self, seq: u64) -> bool {
+        self.record_encrypted_seq(Some(seq));
         let is_new = seq > self.metadata.processed_seq;
         self.metadata.processed_seq = self.metadata.processed_seq.max(seq);
         is_new
@@ -205,7 +210,13 @@ impl MlsGroupState {
         let own = device.identity();
         own.user == *user
             || own.is_direct_with(user, self.id)
-            || self.metadata.members.contains(user.as_str())
+            || (self.metadata.is_group() && self.metadata.members.contains(user.as_str()))
+    }
+
+    /// Returns the known members of a chat group, and none for a direct conversation.
+    pub(super) fn group_members(&self) -> impl Iterator<Item = UserId> {
+        let members = self.metadata.members.iter().filter(|_| self.metadata.is_group());
+        members.filter_map(|name| UserId::parse(name).ok())
     }
 
     /// Returns the leaves whose credential does not name a known member of the conversation.
@@ -327,7 +338,8 @@ impl MlsGroupState {
     ) -> Result<(), KeysError> {
         self.delete_group();
         let mut group = OpenMlsGroup::create(&self.key_store, device, self.id, epoch)?;
-        let mut commit = group.prepare_commit(&self.key_store, device, Vec::new(), others)?;
+        let commit = group.prepare_commit(&self.key_store, device, Vec::new(), others);
+        let mut commit = commit.inspect_err(|_| self.delete_group())?;
         // No other device can process this commit: they all join through the Welcome.
         commit.commit.clear();
         self.group = Some(group);
@@ -367,7 +379,9 @@ impl MlsGroupState {
         // fetches the roster and key packages as soon as it has joined.
         self.metadata.members.clear();
         match OpenMlsGroup::join_by_external_commit(&self.key_store, device, self.id, group_info) {
-            Ok((group, commit)) if group.epoch().checked_sub(1) == Some(epoch) => {
+            Ok((group, commit))
+                if !commit.is_oversized() && group.epoch().checked_sub(1) == Some(epoch) =>
+            {
                 self.group = Some(group);
                 self.queue_handshake(HandshakeKind::ExternalJoin, epoch, commit)
             }
@@ -387,7 +401,7 @@ impl MlsGroupState {
     }
 
     /// Prepares a commit that updates this device's leaf, removes unauthorized leaves, and adds the
-    /// new devices among `packages`.
+    /// new devices among `packages`. If the tree allows no commit, a reset is needed instead.
     pub(super) fn prepare_commit(
         &mut self,
         device: &LocalDevice,
@@ -401,9 +415,16 @@ impl MlsGroupState {
         let removals = self.unauthorized_leaves(device);
         let additions = self.packages_to_add(device, packages);
         let group = self.group.as_mut().expect("a member device has a group");
-        let commit = group.prepare_commit(&self.key_store, device, removals, additions)?;
         let epoch = group.epoch();
-        self.queue_handshake(HandshakeKind::Commit, epoch, commit)
+        match group.prepare_commit(&self.key_store, device, removals, additions) {
+            // Only a device that encrypts to a key in the tree finds out that it is unusable.
+            Err(KeysError::Failed(_)) => {
+                self.retire();
+                self.metadata.reset_in = Some(epoch);
+                Ok(())
+            }
+            commit => self.queue_handshake(HandshakeKind::Commit, epoch, commit?),
+        }
     }
 
     fn queue_handshake(
@@ -412,6 +433,11 @@ impl MlsGroupState {
         epoch: u64,
         commit: CommitBundle,
     ) -> Result<(), KeysError> {
+        if commit.is_oversized() {
+            // A stored handshake that no frame can carry would end every connection.
+            self.discard_commit(kind)?;
+            return Err(KeysError::invalid_input("the group's devices do not fit in a handshake"));
+        }
         let CommitBundle { commit, welcome, group_info } = commit;
         // The GroupInfo is signed again for every attempt, so each attempt gets its own message id.
         let message_id = digests::derive_message_id(&group_info);
@@ -427,7 +453,7 @@ impl MlsGroupState {
 
     /// Merges the pending commit after the cluster accepted it, at `seq` if that is known.
     pub(super) fn handshake_accepted(&mut self, seq: Option<u64>) -> Result<(), KeysError> {
-        self.record_handshake_seq(seq);
+        self.record_encrypted_seq(seq);
         let Some(pending) = self.metadata.pending_handshake.take() else { return Ok(()) };
         self.key_store.remove_entry(PENDING_HANDSHAKE_ENTRY);
         let Some(group) = self.group.as_mut().filter(|_| !pending.superseded) else {
@@ -483,6 +509,11 @@ impl MlsGroupState {
                 since: self.metadata.since,
                 until: group.epoch(),
             };
+            // The count matters only if a node repeats epochs.
+            let excess = self.metadata.retired.len().saturating_sub(PAST_EPOCHS);
+            for old in self.metadata.retired.drain(..excess) {
+                self.key_store.archive(&old.archive_prefix(), SecretMap::new());
+            }
             self.key_store.archive(&retired.archive_prefix(), self.key_store.mls_values());
             self.metadata.retired.push(retired);
         }
@@ -497,7 +528,7 @@ impl MlsGroupState {
         }
     }
 
-    fn record_handshake_seq(&mut self, seq: Option<u64>) {
+    pub(super) fn record_encrypted_seq(&mut self, seq: Option<u64>) {
         let earliest = [self.metadata.encrypted_from, seq].into_iter().flatten().min();
         self.metadata.encrypted_from = earliest;
     }
@@ -538,7 +569,7 @@ impl MlsGroupState {
         epoch: u64,
         handshake: &Handshake,
     ) -> Result<(), KeysError> {
-        self.record_handshake_seq(Some(seq));
+        self.record_encrypted_seq(Some(seq));
         self.resolve_pending_handshake(epoch, true)?;
         let next = epoch.saturating_add(1);
         self.drop_retired(next);
@@ -591,8 +622,7 @@ impl MlsGroupState {
         let is_joining =
             self.metadata.pending_handshake.as_ref().is_some_and(|pending| !pending.superseded);
         if !is_joining && self.try_join_by_welcome(device, epoch, handshake) {
-            // The Welcome consumed the key package, so create a new one.
-            return device.renew_package();
+            return self.renew_used_package(device);
         }
         // A device outside the group can only check that the GroupInfo allows joining.
         OpenMlsGroup::join_by_external_commit(
@@ -602,6 +632,17 @@ impl MlsGroupState {
             &handshake.group_info,
         )
         .map(drop)
+    }
+
+    /// Replaces the newest key package if the Welcome used it. Renewing after every Welcome would let
+    /// a few of them evict a package that others still use.
+    fn renew_used_package(&self, device: &mut LocalDevice) -> Result<(), KeysError> {
+        let provider = device.key_store.provider();
+        let newest = device.key_package().and_then(|bytes| parse_key_package(provider, bytes).ok());
+        match (&self.group, newest) {
+            (Some(group), Some(newest)) if !group.was_added_with(&newest) => Ok(()),
+            _ => device.renew_package(),
+        }
     }
 
     /// Joins by the handshake's Welcome. False if that is for other devices, or invalid.
@@ -661,14 +702,14 @@ impl MlsGroupState {
     }
 
     /// Decrypts a message, and verifies that it was encrypted by `sender` under `message_id`, as
-    /// the cluster claims.
+    /// the cluster claims. Returns the body and the key that signed it.
     pub(super) fn decrypt(
         &mut self,
         sender: &DeviceIdentity,
         message_id: &str,
         epoch: u64,
         ciphertext: &[u8],
-    ) -> Result<frames::MessageBody, UnreadableReason> {
+    ) -> Result<(frames::MessageBody, Vec<u8>), UnreadableReason> {
         self.resolve_pending_handshake(epoch, false)
             .map_err(|_| UnreadableReason::AuthenticationFailed)?;
         let has_epoch = |old: &RetiredGroup| (old.since..=old.until).contains(&epoch);
@@ -683,6 +724,7 @@ impl MlsGroupState {
         }
         let body = frames::MessageBody::decode(Bytes::from(decrypted.content)).ok();
         body.and_then(encryption_status::validate_plaintext)
+            .map(|body| (body, decrypted.sender_key))
             .ok_or(UnreadableReason::AuthenticationFailed)
     }
 
@@ -717,7 +759,7 @@ impl MlsGroupState {
             self.leave();
             return Err(UnreadableReason::KeysUnavailable);
         }
-        let is_old = epoch + PAST_EPOCHS as u64 <= group.epoch().saturating_sub(1);
+        let is_old = group.epoch() - epoch > PAST_EPOCHS as u64;
         group.decrypt(&self.key_store, ciphertext).map_err(|_| match is_old {
             true => UnreadableReason::KeysUnavailable,
             false => UnreadableReason::AuthenticationFailed,

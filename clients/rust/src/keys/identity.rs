@@ -4,6 +4,7 @@
 //! reports for the message.
 
 use chat::{ConversationId, DeviceId, UserId};
+use proto::frame::SendTarget;
 
 /// One device of one user.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +31,15 @@ impl DeviceIdentity {
     /// id is derived from the two user ids, so this does not rely on the cluster.
     pub(super) fn is_direct_with(&self, other: &UserId, conversation: ConversationId) -> bool {
         ConversationId::direct(&self.user, other) == conversation
+    }
+
+    /// Returns whether the id `conversation` is derived from the user or group that `to` names.
+    pub(super) fn reaches(&self, to: &SendTarget, conversation: ConversationId) -> bool {
+        match to {
+            SendTarget::Receiver(user) => self.is_direct_with(user, conversation),
+            SendTarget::Group(group) => ConversationId::group(group) == conversation,
+            SendTarget::Conversation(_) => false,
+        }
     }
 }
 

@@ -63,6 +63,18 @@ impl KeyStore {
         self.read(|values| values.keys().filter_map(rest).collect())
     }
 
+    /// Stores a value that is archived and deleted together with those of OpenMLS.
+    pub(super) fn put_mls_value(&self, name: &str, value: Option<Vec<u8>>) {
+        self.write(|values| match value {
+            Some(value) => values.insert(name.into(), value),
+            None => values.remove(name.as_bytes()),
+        });
+    }
+
+    pub(super) fn mls_value(&self, name: &str) -> Option<Vec<u8>> {
+        self.read(|values| values.get(name.as_bytes()).cloned())
+    }
+
     /// Deletes all OpenMLS values. The client's own entries remain.
     pub(super) fn clear_mls_values(&mut self) {
         self.write(|values| values.retain(|name, _| name.starts_with(CLIENT_PREFIX)));

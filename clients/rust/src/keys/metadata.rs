@@ -78,7 +78,7 @@ pub(super) struct GroupMetadata {
     pub(super) members: BTreeSet<String>,
     /// The number of the latest known membership change.
     pub(super) last_change: u64,
-    /// The seq of the earliest handshake seen. Every later message must be encrypted.
+    /// The seq of the earliest handshake or ciphertext seen. Every later message must be encrypted.
     pub(super) encrypted_from: Option<u64>,
     /// Encrypted messages up to this seq have been processed: their plaintext is in the store and
     /// their keys are deleted.
@@ -117,6 +117,12 @@ impl GroupMetadata {
             StoredRecipient::User(user) => UserId::parse(user).ok().map(SendTarget::Receiver),
             StoredRecipient::Group(group) => GroupId::parse(group).ok().map(SendTarget::Group),
         }
+    }
+
+    /// Whether the conversation's id is known to be that of a chat group. Only then does a member
+    /// list from a node count.
+    pub(super) fn is_group(&self) -> bool {
+        matches!(self.recipient, Some(StoredRecipient::Group(_)))
     }
 
     /// Adds (`are_members`) or removes `users`, unless change number `change` is already known.

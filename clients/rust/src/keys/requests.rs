@@ -13,7 +13,7 @@ use proto::frame::SendTarget;
 use super::device::{claimed_identity, parse_key_package};
 use super::group_state::MlsGroupState;
 use super::metadata::MembershipState;
-use super::{DeviceIdentity, Keyring, KeysError};
+use super::{DeviceIdentity, DeviceList, Keyring, KeysError, limits};
 
 /// How long a device outside a group waits before it joins by an external commit. A Welcome may be
 /// in flight, and would also let it decrypt the messages sent in the meantime.
@@ -35,6 +35,9 @@ pub(crate) enum KeyRequest {
     FetchGroupInfo(ConversationId),
     /// Fetches the conversation's members and the key packages of the selected ones.
     FetchRoster(ConversationId, Option<SendTarget>, PackageSelection),
+    /// Fetches a user's key packages. With `needs_identity`, also looks for an identity in the key
+    /// backup if they have none.
+    FetchDevices { user: UserId, needs_identity: bool },
 }
 
 /// The members whose key packages a roster request fetches.
@@ -64,7 +67,10 @@ pub(crate) enum KeyResponse {
         epoch: u64,
         group_info: Vec<u8>,
     },
+    Devices(DeviceList),
     Roster {
+        /// The user or group whose members these are.
+        recipient: SendTarget,
         members: BTreeSet<UserId>,
         /// Each key package with the device that published it.
         packages: Vec<(DeviceIdentity, Vec<u8>)>,
@@ -83,6 +89,8 @@ pub(super) struct PendingKeyWork {
     pub(super) needs_rekey: bool,
     /// Users whose devices must be added to the group.
     pub(super) users_to_add: BTreeSet<UserId>,
+    /// Users with a leaf that must be removed if the next roster does not have its key package.
+    pub(super) users_to_check: BTreeSet<UserId>,
     /// The cluster refused, or no other member supports encryption. The work is retried after
     /// [`REFUSED_RETRY_DELAY`].
     pub(super) given_up: bool,
@@ -146,6 +154,7 @@ impl Keyring {
         let due = self.pending_work.iter().filter(|(_, work)| work.is_due(now));
         let due: Vec<ConversationId> = due.map(|(id, _)| *id).collect();
         for id in due {
+            self.check_leaves(id);
             if self.groups.get(&id).is_some_and(|state| state.has_pending_handshake()) {
                 continue;
             }
@@ -184,12 +193,13 @@ impl Keyring {
             }),
             MembershipState::Joined => {
                 let has_non_members = !state.non_member_leaves(&self.device).is_empty();
-                let due = work.needs_rekey || has_non_members || !work.users_to_add.is_empty();
+                let users = &work.users_to_add | &work.users_to_check;
+                let due = work.needs_rekey || has_non_members || !users.is_empty();
                 let packages = || match state.is_small() {
                     true => PackageSelection::AllMembers,
-                    false => PackageSelection::Users(
-                        &work.users_to_add | &state.unverified_users(&self.device),
-                    ),
+                    false => {
+                        PackageSelection::Users(&users | &state.unverified_users(&self.device))
+                    }
                 };
                 due.then(|| KeyRequest::FetchRoster(id, state.recipient(), packages()))
             }
@@ -203,18 +213,16 @@ impl Keyring {
         request: &KeyRequest,
         response: KeyResponse,
     ) -> Result<(), KeysError> {
-        let (KeyRequest::FetchGroupInfo(id) | KeyRequest::FetchRoster(id, ..)) = request else {
-            match (request, response) {
-                (
-                    KeyRequest::PublishPackage(package),
-                    KeyResponse::Published | KeyResponse::Refused,
-                ) => {
-                    self.published_package = Some(package.clone());
-                    self.publish_work.record_success();
-                }
-                _ => self.publish_work.record_failure(now),
+        let id = match request {
+            KeyRequest::FetchGroupInfo(id) | KeyRequest::FetchRoster(id, ..) => id,
+            KeyRequest::PublishPackage(package) => {
+                self.handle_publication(now, package, &response);
+                return Ok(());
             }
-            return Ok(());
+            KeyRequest::FetchDevices { user, .. } => {
+                self.handle_lookup(now, user, &response);
+                return Ok(());
+            }
         };
         let last_change = self.groups.get(id).map_or(0, MlsGroupState::last_change);
         let is_incomplete = self.is_roster_incomplete(request, &response);
@@ -229,10 +237,19 @@ impl Keyring {
         }
         work.record_success();
         let result = match (request, response) {
+            // A node must not pass off a direct conversation as a group, whose members it chooses.
+            (_, KeyResponse::Roster { recipient, .. })
+                if !self.device.identity().reaches(&recipient, *id) =>
+            {
+                self.handle_group_info(now, *id, KeyResponse::Refused)
+            }
             (
                 KeyRequest::FetchRoster(_, _, selection),
-                KeyResponse::Roster { members, packages },
-            ) => self.handle_roster(now, *id, selection, &members, &packages),
+                KeyResponse::Roster { recipient, members, packages },
+            ) => {
+                self.group_mut(*id)?.set_recipient(&recipient);
+                self.handle_roster(now, *id, selection, &members, &packages)
+            }
             (_, response) => self.handle_group_info(now, *id, response),
         };
         if self.groups.get(id).is_some_and(|state| state.has_pending_handshake()) {
@@ -240,9 +257,20 @@ impl Keyring {
         }
         if result.is_err() {
             // The response is unusable. Retry, since it may be usable after the next commit.
-            self.pending_work.entry(*id).or_default().record_failure(now);
+            self.pending_work.entry(*id).or_default().give_up(now);
         }
         result
+    }
+
+    fn handle_publication(&mut self, now: Duration, package: &[u8], response: &KeyResponse) {
+        match response {
+            KeyResponse::Published => self.device.on_package_accepted(package),
+            KeyResponse::Refused => {}
+            _ => return self.publish_work.record_failure(now),
+        }
+        self.published_package = Some(package.to_vec());
+        self.publish_work.record_success();
+        self.announce_identity();
     }
 
     /// Returns whether a roster lacks the key packages of a member with an unverified leaf. That
@@ -289,8 +317,13 @@ impl Keyring {
             (KeyResponse::Encrypted { epoch, group_info }, MembershipState::NotJoined) => {
                 state.join(device, epoch, &group_info)?;
             }
-            (KeyResponse::Published | KeyResponse::Roster { .. } | KeyResponse::Unavailable, _) => {
-            }
+            (
+                KeyResponse::Published
+                | KeyResponse::Devices(_)
+                | KeyResponse::Roster { .. }
+                | KeyResponse::Unavailable,
+                _,
+            ) => {}
         }
         Ok(())
     }
@@ -305,6 +338,7 @@ impl Keyring {
         members: &BTreeSet<UserId>,
         packages: &[(DeviceIdentity, Vec<u8>)],
     ) -> Result<(), KeysError> {
+        limits::check_roster(packages.len())?;
         self.group_mut(id)?;
         let state = self.groups.get_mut(&id).expect("inserted above");
         let work = self.pending_work.entry(id).or_default();
@@ -322,6 +356,7 @@ impl Keyring {
             valid_packages.extend(parse_key_package(device.key_store.provider(), package).ok());
         }
         state.update_roster(members, |user| selection.includes(user), published);
+        work.users_to_check.retain(|user| !selection.includes(user));
         let is_due = work.needs_rekey || !work.users_to_add.is_empty();
         match state.membership() {
             MembershipState::Joined if is_due || !state.unauthorized_leaves(device).is_empty() => {

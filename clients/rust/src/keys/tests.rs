@@ -2,6 +2,7 @@
 //! The log accepts and refuses entries as the cluster does, and a crashed device restarts from its
 //! stored secrets only.
 
+mod hostile;
 mod random;
 mod simulation;
 mod verification;
@@ -25,7 +26,7 @@ fn all_devices_of_both_users_decrypt_each_others_messages() {
     assert!(!world.log_contains("hello"), "the log must not contain plaintext");
     let number = world.safety_number(anna, "ben");
     assert!(
-        number.is_some() && number == world.safety_number(ben, "anna"),
+        number.is_ok() && number == world.safety_number(ben, "anna"),
         "both users compute the same safety number"
     );
 }

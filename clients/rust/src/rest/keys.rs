@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api_types::conversations::ConversationPage;
 use api_types::encryption::{EncryptionState, KeyPackageList};
 use api_types::groups::Group;
+use api_types::key_backup::KeyBackupPage;
 use api_types::scalars;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,8 +16,9 @@ use transport::http::Method;
 
 use super::response::invalid_response;
 use super::{RestClient, RestRequest, encode_segment};
-use crate::keys::{DeviceIdentity, KeyRequest, KeyResponse, PackageSelection};
-use crate::{Credentials, RestError};
+use crate::key_backup::{ENTRIES_PATH, identity_entry_id};
+use crate::keys::{DeviceIdentity, DeviceList, KeyRequest, KeyResponse, PackageSelection};
+use crate::{Credentials, RestError, entropy};
 
 /// Pages of the conversation list to search for a conversation's recipient: 5,000 conversations.
 const PAGES_MAX: usize = 50;
@@ -31,6 +33,10 @@ impl RestClient {
         let response = match request {
             KeyRequest::PublishPackage(package) => self.publish_package(credentials, package).await,
             KeyRequest::FetchGroupInfo(id) => self.fetch_group_info(credentials, id).await,
+            KeyRequest::FetchDevices { user, needs_identity } => {
+                let list = self.fetch_devices(&credentials.access_token, &user, needs_identity);
+                list.await.map(KeyResponse::Devices)
+            }
             KeyRequest::FetchRoster(id, peer, packages) => {
                 self.fetch_roster(credentials, id, peer, packages).await
             }
@@ -86,7 +92,7 @@ impl RestClient {
             Some(recipient) => recipient,
             None => self.resolve_recipient(credentials, id).await?,
         };
-        let members = match recipient {
+        let members = match recipient.clone() {
             SendTarget::Receiver(user) => BTreeSet::from([credentials.user.clone(), user]),
             SendTarget::Group(group) => self.fetch_members(credentials, &group).await?,
             SendTarget::Conversation(_) => return Ok(KeyResponse::Refused),
@@ -97,15 +103,47 @@ impl RestClient {
         };
         let mut found = Vec::new();
         for user in selected {
-            let path = format!("/v1/users/{}/key-packages", encode_segment(user.as_str()));
-            let list: KeyPackageList = self.fetch_json(&credentials.access_token, &path).await?;
-            for item in list.key_packages {
-                let device: DeviceId = item.device_id.parse().map_err(invalid_response)?;
-                let publisher = DeviceIdentity { user: user.clone(), device };
-                found.push((publisher, decode_base64(&item.key_package)?));
-            }
+            found.extend(self.fetch_packages(&credentials.access_token, &user).await?);
         }
-        Ok(KeyResponse::Roster { members, packages: found })
+        Ok(KeyResponse::Roster { recipient, members, packages: found })
+    }
+
+    /// Returns the key packages of `user`, each with the device that published it.
+    async fn fetch_packages(
+        &self,
+        token: &str,
+        user: &UserId,
+    ) -> Result<Vec<(DeviceIdentity, Vec<u8>)>, RestError> {
+        let path = format!("/v1/users/{}/key-packages", encode_segment(user.as_str()));
+        let list: KeyPackageList = self.fetch_json(token, &path).await?;
+        let mut found = Vec::new();
+        for item in list.key_packages.into_iter().take(DeviceList::PACKAGES_MAX) {
+            let device: DeviceId = item.device_id.parse().map_err(invalid_response)?;
+            let publisher = DeviceIdentity { user: user.clone(), device };
+            found.push((publisher, decode_base64(&item.key_package)?));
+        }
+        Ok(found)
+    }
+
+    /// Executes [`KeyRequest::FetchDevices`].
+    pub(crate) async fn fetch_devices(
+        &self,
+        token: &str,
+        user: &UserId,
+        needs_identity: bool,
+    ) -> Result<DeviceList, RestError> {
+        let mut list = DeviceList::parse(user, &self.fetch_packages(token, user).await?);
+        if needs_identity && !list.has_identity() {
+            // The entry sorts before all others that begin with its id.
+            let id = identity_entry_id(user);
+            let path = format!("{ENTRIES_PATH}?prefix={}&limit=1", encode_segment(&id));
+            let is_backed_up = match self.fetch_json::<KeyBackupPage>(token, &path).await {
+                Err(RestError::Refused { status: 404, .. }) => false,
+                page => page?.entries.iter().any(|entry| entry.id == id),
+            };
+            list.no_backup_at = (!is_backed_up).then(entropy::unix_time_ms);
+        }
+        Ok(list)
     }
 
     async fn fetch_members(

@@ -61,14 +61,20 @@ pub(super) fn merge_copies(
         (false, false) => stored.chain == received.chain,
         _ => stored.message_id == received.message_id && stored.device == received.device,
     };
+    if encryption_status::is_notice(&stored) {
+        // Without a chain value, a conflict is the only sign that a restore has lost the handshake.
+        return (same || !stored.chain.is_empty()).then(|| keep_notice(stored, received, same));
+    }
+    if encryption_status::is_notice(received) {
+        return Some(keep_notice(received.clone(), &stored, same));
+    }
     let (mut newer, older) = match (same, version_key(received) < version_key(&stored)) {
         (false, _) => return None,
         (true, true) => (stored, received.clone()),
         (true, false) => (received.clone(), stored),
     };
     // A message can be decrypted only once, and nodes have only the ciphertext. Retain the
-    // decrypted body unless the message was deleted. A handshake cannot be deleted, so a node
-    // cannot remove the announcement of a device that way.
+    // decrypted body unless the message was deleted. A handshake cannot be deleted.
     let is_deleted = encryption_status::is_deleted(&newer)
         && EncryptionStatus::of(&older) != EncryptionStatus::Handshake;
     if !is_deleted
@@ -77,6 +83,19 @@ pub(super) fn merge_copies(
         newer.body = older.body;
     }
     Some(newer)
+}
+
+/// Returns `notice`, which takes nothing from another copy but a chain value that it lacks.
+fn keep_notice(
+    mut notice: frames::Message,
+    other: &frames::Message,
+    same: bool,
+) -> frames::Message {
+    if same && notice.chain.is_empty() {
+        notice.chain.clone_from(&other.chain);
+    }
+    notice.state = None;
+    notice
 }
 
 /// Returns a key that increases as a message is updated. A copy from a lagging replica or an old
@@ -105,6 +124,9 @@ pub(crate) fn target_seq(change: &frames::Change) -> Option<u64> {
 /// Applies an edit, deletion or reaction. A change that the message already reflects has no effect.
 pub(crate) fn apply_change(message: &mut frames::Message, change: &frames::Change) {
     let Some(what) = change.kind.as_ref().and_then(|what| what.kind.as_ref()) else { return };
+    if encryption_status::is_notice(message) {
+        return;
+    }
     let status = EncryptionStatus::of(message);
     let is_encrypted = status != EncryptionStatus::Plaintext;
     let state = message.state.get_or_insert_with(MessageState::default);

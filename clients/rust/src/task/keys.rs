@@ -12,11 +12,13 @@ use proto::frames;
 use tokio::sync::oneshot;
 
 use super::{ClientTask, PendingReply};
-use crate::encryption_status::{EncryptionStatus, is_deleted};
+use crate::encryption_status::{EncryptionStatus, is_deleted, is_notice};
 use crate::keys::{KeyRequest, KeyResponse, Keyring};
 use crate::rest::RestClient;
 use crate::store::Record;
-use crate::{ClientEvent, Credentials, EncryptError, UnreadableReason, relations, timeline};
+use crate::{
+    ClientEvent, Credentials, EncryptError, IdentityError, UnreadableReason, relations, timeline,
+};
 
 /// An encryption-related request from the application.
 #[derive(Debug)]
@@ -39,6 +41,8 @@ pub(crate) enum KeysCommand {
     },
     /// Drops the unsent edits and reactions of a message that this device has just deleted.
     DropRelations(CanonicalId),
+    /// Replies once the cluster has accepted or refused the newest key package.
+    AwaitPublished(PublishWaiter),
     /// Reads or changes the device's keys.
     Access(KeysAccess),
     /// Makes `records` and all changes to the keys durable, signals `durable` and emits `events`.
@@ -48,6 +52,7 @@ pub(crate) enum KeysCommand {
 /// An operation on the device's keys, if it has any. The closure sends the result to the caller.
 pub(crate) struct KeysAccess(pub(crate) AccessFn);
 
+type PublishWaiter = oneshot::Sender<Result<(), IdentityError>>;
 type AccessFn = Box<dyn FnOnce(Option<&mut Keyring>) + Send>;
 
 impl std::fmt::Debug for KeysAccess {
@@ -64,6 +69,7 @@ pub(super) type KeyReply = (u64, KeyResponse);
 pub(super) struct KeyRequestSet {
     pub(super) rest: Option<Arc<RestClient>>,
     in_flight: FuturesUnordered<BoxFuture<'static, KeyReply>>,
+    publish_waiters: Vec<PublishWaiter>,
 }
 
 impl KeyRequestSet {
@@ -90,7 +96,26 @@ impl KeyRequestSet {
 impl ClientTask {
     pub(super) fn handle_key_reply(&mut self, (request_id, response): KeyReply) {
         let now = self.now();
+        if matches!(response, KeyResponse::Devices(_)) {
+            // The device may get an identity, or find a verification outdated.
+            self.store_writer.backup.wake();
+        }
         self.core.on_key_response(now, request_id, response);
+        self.notify_publish_waiters();
+    }
+
+    fn notify_publish_waiters(&mut self) {
+        let waiters = &mut self.key_requests.publish_waiters;
+        let result = match self.core.keys_mut().map(|keys| keys.is_package_published()) {
+            None => Err(IdentityError::NoKeys),
+            Some(None) => return waiters.retain(|waiter| !waiter.is_closed()),
+            Some(Some(true)) => Ok(()),
+            Some(Some(false)) => Err(IdentityError::NotPublished),
+        };
+        for waiter in waiters.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = waiter.send(result.clone());
+        }
     }
 
     pub(super) fn handle_keys_command(&mut self, command: KeysCommand) {
@@ -112,6 +137,10 @@ impl ClientTask {
             }
             KeysCommand::DropRelations(deleted) => {
                 self.core.drop_relations(now, deleted);
+            }
+            KeysCommand::AwaitPublished(waiter) => {
+                self.key_requests.publish_waiters.push(waiter);
+                self.notify_publish_waiters();
             }
             KeysCommand::Access(access) => access.0(self.core.keys_mut()),
             KeysCommand::Commit { records, events, durable } => {
@@ -161,14 +190,20 @@ impl ClientTask {
         let Ok(conversation) = ConversationId::from_bytes(&first.conversation) else { return };
         let (first, last) = (Seq(first.seq), Seq(last.seq));
         for message in messages.iter_mut() {
+            if EncryptionStatus::of(message) == EncryptionStatus::Plaintext && !is_deleted(message)
+            {
+                continue;
+            }
             let is_unprocessed = matches!(
                 EncryptionStatus::of(message),
                 EncryptionStatus::Handshake
                     | EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
             );
             let id = CanonicalId { conversation, seq: Seq(message.seq) };
-            if is_unprocessed && let Some(stored) = self.store_writer.message(id).await {
-                message.body = stored.body;
+            match self.store_writer.message(id).await {
+                Some(stored) if is_notice(&stored) => *message = stored,
+                Some(stored) if is_unprocessed => message.body = stored.body,
+                _ => {}
             }
         }
         let found =

@@ -1,17 +1,23 @@
-//! Endpoints that delete a user, or a message or reaction on a moderator's behalf. What a user's deletion leaves
-//! in other shards is removed by `cleanup`.
+//! Endpoints that delete a user, or a conversation, message or reaction on a moderator's behalf.
+//! What a user's deletion leaves in other shards is removed by `cleanup`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_types::admin_users::User;
-use api_types::erasure::{DeleteAccountRequest, DeleteUserQuery, DeletedMessage, MessagePolicy};
+use api_types::erasure::{
+    ConversationQuery, DeleteAccountRequest, DeleteUserQuery, DeletedMessage, MessagePolicy,
+};
 use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use chat::{AccountState, CanonicalId, CleanupCommand, Command, Outcome, UserCommand, UserId};
+use chat::{
+    AccountState, CanonicalId, CleanupCommand, Command, ConversationId, ConversationKind, Outcome,
+    Refusal, UserCommand, UserId,
+};
+use cluster_config::FeatureLevel;
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
 use session::send::Permission;
@@ -21,7 +27,9 @@ use workers::cleanup::erase_reactions;
 
 use crate::ApiState;
 use crate::caller::{Backend, Caller, ClientIp};
-use crate::extract::{ApiJson, ApiQuery, PathParam, PathParams, invalid_field, parse_user_id};
+use crate::extract::{
+    ApiJson, ApiQuery, PathParam, PathParams, invalid_field, parse_group_id, parse_user_id,
+};
 use crate::problems::{self, ApiError};
 use crate::proposals::require_accepted;
 use crate::user::accounts::parse_password;
@@ -109,10 +117,75 @@ pub(crate) async fn delete_own_account(
     Ok(Json(state.delete_account(&caller.user, &account, erase).await?).into_response())
 }
 
+/// Delete any conversation.
+///
+/// Name it by `conversationId`, by `groupId`, or by `userId` and `peerId`. Its members lose it at
+/// once, with its MLS handshakes and GroupInfo, and its messages are erased in the background. This
+/// cannot be undone: the two users of a direct conversation can never start another.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/conversations",
+    operation_id = "moderateConversation",
+    tag = "Moderation",
+    params(ConversationQuery),
+    responses((status = 204, description = "The conversation is deleted, now or since earlier.")),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_allowed"]))),
+)]
+pub(crate) async fn delete_conversation(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    ApiQuery(query): ApiQuery<ConversationQuery>,
+) -> Result<StatusCode, ApiError> {
+    let id = parse_conversation(query)?;
+    state.router.read_barrier(id.slot()).await.map_err(|error| problems::from_route(&error))?;
+    let head = state.shards.head(id).await?;
+    let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    let command = match &head.kind {
+        ConversationKind::Group { group, .. } => {
+            state.audit(&backend, format!("delete group {group}")).await?;
+            Command::DeleteGroup { by: group.into() }
+        }
+        ConversationKind::Direct { .. } if state.cluster.level() < FeatureLevel::SECOND => {
+            let detail = "deleting a direct conversation needs feature level 2; upgrade every \
+                          node, and run `synod upgrade finish`";
+            return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+        }
+        ConversationKind::Direct { low, high } => {
+            state.audit(&backend, format!("delete the conversation of {low} and {high}")).await?;
+            Command::Cleanup(CleanupCommand::DeleteDirect)
+        }
+    };
+    match state.propose_to_conversation(id, &command).await?.outcome {
+        // The group was deleted earlier.
+        Outcome::Refused(Refusal::NoSuchConversation) => {}
+        outcome => require_accepted(&outcome)?,
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn parse_conversation(query: ConversationQuery) -> Result<ConversationId, Problem> {
+    match (query.conversation_id, query.group_id, query.user_id, query.peer_id) {
+        (Some(id), None, None, None) => {
+            id.parse().map_err(|error| invalid_field("conversationId", error))
+        }
+        (None, Some(group), None, None) => {
+            Ok(ConversationId::group(&parse_group_id("groupId", &group)?))
+        }
+        (None, None, Some(user), Some(peer)) => {
+            let user = parse_user_id("userId", &user)?;
+            Ok(ConversationId::direct(&user, &parse_user_id("peerId", &peer)?))
+        }
+        _ => {
+            let reason = "or groupId, or userId with peerId, is required, but only one of them";
+            Err(invalid_field("conversationId", reason))
+        }
+    }
+}
+
 /// Delete any message.
 ///
 /// Members see it as if its sender had deleted it. A report of the message keeps its copy. MLS
-/// handshakes cannot be deleted.
+/// handshakes are deleted only with their conversation.
 #[utoipa::path(
     delete,
     path = "/v1/admin/messages/{id}",

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_types::import::{ImportCounts, ImportLine};
-use api_types::scalars::Name;
 use axum::Json;
 use axum::extract::{Request, State};
 use chat::{
-    AccountState, AccountUpdate, Command, ConversationId, GroupId, HistoryVisibility, Outcome,
-    Refusal, Seq, UserCommand, UserId,
+    AccountState, AccountUpdate, Command, ConversationId, GroupId, GroupOrigin, HistoryVisibility,
+    Member, Outcome, Refusal, Role, Seq, UserCommand, UserId,
 };
+use cluster_config::FeatureLevel;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use proto::row::Account;
@@ -42,6 +42,8 @@ const BATCH_LINES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Most proposals in flight.
 const CONCURRENCY: usize = 64;
+/// Why a group gets no history, as the reason for the field `groupId`.
+const TAKEN_BY_USER: &str = "belongs to a group that a user created; choose another id";
 
 /// Answers the queries of an import for other nodes.
 pub(crate) fn register_queries(server: &QueryServer) {
@@ -191,20 +193,22 @@ impl<'a> Import<'a> {
     }
 
     async fn store_group(&mut self, line: GroupLine) -> Result<(), Problem> {
-        let (state, GroupLine { group, name, owner, members, custom, channel }) =
-            (self.state, line);
-        let (id, ids) = (ConversationId::group(&group), [UserId::from(&group)]);
+        let state = self.state;
+        let id = ConversationId::group(&line.group);
+        let ids = [UserId::from(&line.group)];
         match read_keys(&state.shards, Recency::Linearizable, &ReadName, &ids).await?.pop() {
             Some(NameOwner::Group) => {
-                state.check_not_squatted(id, &members).await?;
+                state.check_existing_group(&line).await?;
                 self.counts.skipped += 1;
                 return Ok(());
             }
             Some(NameOwner::User(_)) => return Err(invalid_field("groupId", "belongs to a user")),
             Some(NameOwner::Nobody) | None => {}
         }
+        let GroupLine { group, name, owner, members, custom, channel } = line;
         let members =
             state.parse_members(&members, channel).await.map_err(|it| it.with_field("members"))?;
+        state.check_application_members(members.clone()).await?;
         let capacity = state.lists.check_group_list_capacity(id, &owner, &members).await;
         capacity.map_err(|problem| problem.with_field("members"))?;
         state.authenticator.names.reserve(&ids[0]).await?;
@@ -217,6 +221,7 @@ impl<'a> Import<'a> {
             passive: false,
             custom,
             channel,
+            origin: (state.cluster.level() >= FeatureLevel::SECOND).then_some(GroupOrigin::Import),
         };
         let proposed = state.propose_to_conversation(id, &command).await?;
         if matches!(proposed.outcome, Outcome::Refused(Refusal::NameTaken)) {
@@ -232,24 +237,55 @@ impl<'a> Import<'a> {
 }
 
 impl ApiState {
-    /// While registration is open, any user can take the id of a group that is yet to be imported, and
-    /// would get its history. So an existing group without messages may have only the `listed` members.
-    async fn check_not_squatted(&self, id: ConversationId, listed: &[Name]) -> Result<(), Problem> {
-        if !self.cluster.settings().open_registration {
-            return Ok(());
+    /// Checks that the group with the id of `line` may have its history. While registration is open,
+    /// any user can take the id of a group that is yet to be imported.
+    async fn check_existing_group(&self, line: &GroupLine) -> Result<(), Problem> {
+        if self.cluster.level() >= FeatureLevel::SECOND {
+            match self.shards.group_origin(&UserId::from(&line.group)).await? {
+                Some(GroupOrigin::Import) => return Ok(()),
+                Some(GroupOrigin::User) => return Err(invalid_field("groupId", TAKEN_BY_USER)),
+                None => {}
+            }
         }
+        // A group of unknown origin gets its first message only if it has exactly the listed members,
+        // and none has more rights than the line gives them.
+        let id = ConversationId::group(&line.group);
         let head = self.shards.head(id).await?;
         let Some(head) = head.filter(|head| head.last_seq == Seq(0) && !head.deleted) else {
             return Ok(());
         };
-        let listed = listed.iter().map(|name| parse_user_id("members", name));
+        let listed = line.members.iter().map(|name| parse_user_id("members", name));
         let listed = listed.collect::<Result<BTreeSet<UserId>, _>>()?;
-        // Of a channel, these are only the owners and admins.
-        let members = self.shards.members(id).await?;
-        let count = head.channel.map_or(members.len() as u64, |channel| channel.member_count);
-        if count > listed.len() as u64 || members.keys().any(|user| !listed.contains(user)) {
-            let reason = "belongs to a group that has other members; choose another id";
+        let mut members: Vec<(&UserId, Member)> = Vec::new();
+        for user in &listed {
+            members.extend(self.shards.member(id, user).await?.map(|member| (user, member)));
+        }
+        let count = match head.channel {
+            Some(channel) => channel.member_count,
+            None => self.shards.members(id).await?.len() as u64,
+        };
+        // A passive member was added by a user.
+        let are_as_listed = members.iter().all(|(user, member)| {
+            !member.passive && (member.role == Role::Member || **user == line.owner)
+        });
+        let has_same_members = members.len() == listed.len() && count == listed.len() as u64;
+        if !are_as_listed || !has_same_members || head.is_channel() != line.channel {
+            let reason = "belongs to a group with other members, roles or kind; choose another id";
             return Err(invalid_field("groupId", reason));
+        }
+        self.check_application_members(listed).await
+    }
+
+    /// Refuses a member whose id somebody has registered for themselves.
+    async fn check_application_members(&self, members: BTreeSet<UserId>) -> Result<(), Problem> {
+        let issuer = self.authenticator.issuers.application();
+        for (user, owner) in messages::read_owners(self, members).await? {
+            if owner.is_foreign_account(issuer) {
+                let reason = format!(
+                    "include {user}, an account that is not the application's; choose another id"
+                );
+                return Err(invalid_field("members", reason));
+            }
         }
         Ok(())
     }
@@ -264,6 +300,11 @@ enum NameOwner {
 }
 
 impl NameOwner {
+    /// Returns whether a person or another issuer than the application's created the account.
+    fn is_foreign_account(&self, application_issuer: Option<&str>) -> bool {
+        matches!(self, Self::User(account) if !account.origin.is_application(application_issuer))
+    }
+
     fn is_deleted_user(&self) -> bool {
         matches!(self, Self::User(account) if account.state == AccountState::Deleted)
     }

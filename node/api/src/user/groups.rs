@@ -15,9 +15,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
 use chat::{
-    Command, ConversationId, ConversationKind, CustomData, Departure, GroupId, HistoryVisibility,
-    Role, UserId,
+    Command, ConversationId, ConversationKind, CustomData, Departure, GroupId, GroupOrigin,
+    HistoryVisibility, Role, UserId,
 };
+use cluster_config::FeatureLevel;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use session::send::Permission;
@@ -83,6 +84,8 @@ pub(crate) async fn create(
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
+    let is_chosen = request.group_id.is_some() && !caller.is_backend();
+    let records_origin = state.cluster.level() >= FeatureLevel::SECOND;
     let command = Command::CreateGroup {
         group: group.clone(),
         name: name.clone(),
@@ -92,6 +95,7 @@ pub(crate) async fn create(
         passive: !caller.is_backend(),
         custom,
         channel,
+        origin: (is_chosen && records_origin).then_some(GroupOrigin::User),
     };
     state.pipeline.check_management(&caller, id, &command).await?;
     let names = &state.authenticator.names;

@@ -18,7 +18,7 @@ use chat::{Outcome, PushCommand, PushId, PushRegistration, PushTarget, Refusal, 
 use proto::{Problem, ProblemCode};
 use serde::Deserialize;
 use transport::outgoing;
-use workers::push::{format_webhook_secret, is_valid_public_key};
+use workers::push::{PushAddresses, format_webhook_secret, is_valid_public_key};
 
 use crate::ApiState;
 use crate::caller::Caller;
@@ -29,7 +29,8 @@ use crate::proposals::require_accepted;
 /// Register for push notifications.
 ///
 /// Notifies the target of messages that arrive while you are offline. Replaces an existing
-/// registration of the same kind and address. A registration ends with the session that created it.
+/// registration of the same kind and address, even another user's, except that users may share a
+/// webhook URL. A registration ends with the session that created it.
 #[utoipa::path(
     post,
     path = "/v1/push",
@@ -55,12 +56,10 @@ pub(crate) async fn add(
     let device = caller.device;
     let is_same = |push: &PushRegistration| push.device == device && push.target == target;
     let pushes = state.shards.push_registrations(&caller.user).await?;
-    if let Some((id, _)) = pushes.iter().find(|(_, push)| is_same(push)) {
-        return Ok((StatusCode::CREATED, Json(created_response(*id, &target))));
-    }
-    let push = PushId(state.entropy.next_u64().max(1));
-    let command = PushCommand::Add { device, target: target.clone() };
-    state.propose_push_command(&caller, push, command).await?;
+    let existing = pushes.iter().find(|(_, push)| is_same(push)).map(|(id, _)| *id);
+    let push = existing.unwrap_or_else(|| PushId(state.entropy.next_u64().max(1)));
+    // Also if it exists: this replica may not know yet that another user has taken the address.
+    Box::pin(state.push_addresses().register(&caller.user, push, device, target.clone())).await?;
     Ok((StatusCode::CREATED, Json(created_response(push, &target))))
 }
 
@@ -187,6 +186,15 @@ pub(crate) fn registration_response(id: PushId, push: &PushRegistration) -> push
 }
 
 impl ApiState {
+    /// Returns the service that creates push registrations.
+    pub fn push_addresses(&self) -> PushAddresses {
+        PushAddresses {
+            shards: self.shards.clone(),
+            cluster: self.cluster.clone(),
+            clock: Arc::clone(&self.clock),
+        }
+    }
+
     async fn propose_push_command(
         &self,
         caller: &Identity,

@@ -149,6 +149,7 @@ pub(crate) async fn send_partial(
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     state.charge_send(&caller)?;
+    proto::text::check_graphemes("messageText", &request.message_text)?;
     let head = state.pipeline.authorize(conversation, &caller.user, Permission::Post).await?;
     if head.encryption.is_some() {
         return Err(Problem::from_code(ProblemCode::EncryptedOnly).into());

@@ -128,7 +128,7 @@ async fn partitioned_node_does_not_discard_expired_uploads() {
     fake.clock.advance(u64::try_from(assets.unsent_ttl().as_millis()).expect("short"));
     for partitioned in [true, false] {
         fake.partitioned.store(partitioned, Ordering::Relaxed);
-        assets.sweep_uploads().await;
+        assets.sweep_uploads(vec![id]).await;
         assert_eq!(assets.deps.local.has_upload_info(id).await, partitioned);
     }
 }

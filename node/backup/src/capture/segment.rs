@@ -175,7 +175,8 @@ impl EntryWriter {
         let (count, bytes_before) = (payloads.len() as u64, self.bytes);
         for (index, payload) in (first..).zip(payloads) {
             let payload = payload.unwrap_or_default();
-            self.bytes += payload.len();
+            // Entries without commands fill a chunk too.
+            self.bytes += payload.len().max(size_of::<ArchivedEntry>());
             let scanned = self.scan_entry(index, payload.clone());
             scanned.map_err(|error| {
                 FatalError::new(format!("entry {index} of group {group}: {error}"))

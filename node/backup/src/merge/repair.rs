@@ -121,7 +121,7 @@ impl Repairer<'_> {
             let account = row::decode_account(&self.ensure_account(user, repairs)?);
             let has_list = account.is_ok_and(|account| account.state != AccountState::Deleted);
             let key = keys::list_entry(user, id);
-            if has_list && tables.get(&key)?.is_none() {
+            if has_list && !head.deleted && tables.get(&key)?.is_none() {
                 let (to, at) = (ListTarget::Peer(peer.clone()), head.created_at);
                 let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
                 put_row(tables, key, row::encode_list_entry(&entry))?;

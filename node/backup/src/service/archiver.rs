@@ -28,7 +28,7 @@ const LAG_INTERVAL: Duration = Duration::from_secs(1);
 const UNARCHIVED_BYTES_MAX: u64 = 4 << 20;
 /// The archive is retained for this many of the newest backups. Its size grows with everything
 /// written since the oldest of them.
-pub(super) const REPLAYABLE_BACKUPS_MAX: usize = 2;
+const REPLAYABLE_BACKUPS_MAX: usize = 2;
 
 /// Counts the bytes that each node has appended to its logs since the last segment.
 #[derive(Default)]
@@ -200,6 +200,26 @@ impl BackupService {
             archive.prune(all.len() - obsolete, 0, u64::MAX)
         });
         pruned.await
+    }
+
+    /// Removes the segments that a new backup has made obsolete, and all before that backup if the
+    /// archive is still too large.
+    pub(super) async fn prune_archive_after_backup(&self) -> Result<(), Error> {
+        self.prune_archive(REPLAYABLE_BACKUPS_MAX).await?;
+        if self.is_archive_oversized().await {
+            self.prune_archive(1).await?;
+            tracing::warn!(
+                "the log archive outgrew its share of the disk, so point-in-time restore now starts \
+                 at the newest backup; give `backup.dir` more space"
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) async fn is_archive_oversized(&self) -> bool {
+        let config = &self.0.deps.config;
+        let dir = config.backup.dir(&config.data);
+        blocking(move || archive::is_oversized(&dir)).await
     }
 
     /// Returns whether the archive has a gap after the newest backup, which started at `newest_ms`.

@@ -293,6 +293,7 @@ mod tests {
                 passive: false,
                 custom: None,
                 channel: false,
+                origin: None,
             },
         );
         let read = |reader: &Identity, seq: u64| {

@@ -82,7 +82,7 @@ impl Budget {
     fn new(payer: &Payer, limits: &LimitsConfig) -> Self {
         let [user, backend, anonymous] = &CPU_CHARGED;
         let cpu_metric = match payer {
-            Payer::User(_) | Payer::AssetLinks(_) => Some(user),
+            Payer::User(_) | Payer::AssetLinks(_) | Payer::Jobs(_) => Some(user),
             Payer::Address(_) | Payer::NewConnections(_) => Some(anonymous),
             // These act for the whole application, so the node's capacity is theirs to spend.
             Payer::ApiKey(_) | Payer::Operator(_) => {
@@ -101,11 +101,12 @@ impl Budget {
     }
 
     /// Returns all CPU time that was ever charged.
-    pub(crate) fn cpu_used(&self) -> Duration {
+    pub fn cpu_used(&self) -> Duration {
         *self.cpu_used.lock()
     }
 
-    pub(crate) fn charge_cpu(&self, time: Duration) {
+    /// Charges `time` to `limits.cpu_ms`, which may leave a debt.
+    pub fn charge_cpu(&self, time: Duration) {
         *self.cpu_used.lock() += time;
         if let Some(total) = self.cpu_metric {
             total.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);

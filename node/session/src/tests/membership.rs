@@ -28,6 +28,7 @@ async fn removed_member_gets_nothing_more_and_new_one_starts_at_join() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     fake.send_in(id, &alice, None, "one");
@@ -59,6 +60,7 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     };
     fake.apply(id, &create);
     let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
@@ -95,6 +97,7 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     fake.send_in(id, &alice, None, "one");
@@ -179,6 +182,7 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     let seq = fake.send_in(id, &alice, None, "one");

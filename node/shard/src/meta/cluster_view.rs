@@ -5,7 +5,7 @@ mod testing;
 
 use std::sync::Arc;
 
-use cluster_config::{ClusterConfig, NodeState, Settings, Slot};
+use cluster_config::{ClusterConfig, FeatureLevel, NodeState, Settings, Slot};
 use raft::{GroupId, NodeId, Raft};
 
 use super::config_watch::ClusterConfigWatch;
@@ -29,6 +29,11 @@ impl ClusterView {
     /// Returns the replicated cluster settings.
     pub fn settings(&self) -> Settings {
         self.status.settings()
+    }
+
+    /// Returns the cluster's feature level, which never falls.
+    pub fn level(&self) -> FeatureLevel {
+        self.status.config().level()
     }
 
     /// Returns whether this node leads the shard of `slot`.

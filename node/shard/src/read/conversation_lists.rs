@@ -147,8 +147,8 @@ pub struct ConversationLists {
     shards: Shards,
     clock: Arc<dyn Clock>,
     list_sizes: ListSizeCache,
-    /// Direct conversations in shards that this node does not hold. They are never deleted, so an
-    /// entry cannot become stale.
+    /// Direct conversations in shards that this node does not hold. One that was deleted since
+    /// refuses messages itself.
     known_direct: Mutex<LruCache<ConversationId, ()>>,
     /// Held while a request reads whole conversation lists, so that one account occupies one task
     /// with such work however many requests it sends.
@@ -186,6 +186,11 @@ impl ConversationLists {
             self.remember_direct(id);
         }
         Ok(exists)
+    }
+
+    /// Returns whether a monotonic read finds conversation `id` deleted.
+    pub async fn is_deleted(&self, id: ConversationId) -> bool {
+        matches!(Box::pin(self.shards.head(id)).await, Ok(Some(head)) if head.deleted)
     }
 
     /// Records that the direct conversation `id` exists.

@@ -215,6 +215,7 @@ pub fn visible_history(
     let Some(head) = replica.head(id).map_err(store_error)? else { return Ok(None) };
     let Some(member) = replica.member(id, user).map_err(store_error)? else {
         return match head.kind {
+            ConversationKind::Direct { low, high } if ![&low, &high].contains(&user) => Ok(None),
             _ if head.deleted => Err(Problem::from_code(ProblemCode::NoSuchConversation)),
             ConversationKind::Direct { .. } => Ok(None),
             ConversationKind::Group { .. } => Err(Problem::from_code(ProblemCode::NotAMember)),

@@ -5,6 +5,7 @@
 //! proposed is retried until its deadline. If the outcome is uncertain, the result is `Unknown`,
 //! and the caller may safely repeat the same command.
 
+mod apply_cost;
 mod group_client;
 mod leader_cache;
 mod order;
@@ -34,7 +35,7 @@ pub use raft_router::RaftRouter;
 pub use receipts::Receipt;
 use receipts::ReceiptQueue;
 
-/// How many times a refused command is charged. It stays in the log and its archive, but no storage
+/// How many times a refused command is charged. Every replica writes it to its log, but no storage
 /// quota covers it.
 const REFUSED_COMMAND_WEIGHT: usize = 16;
 /// What is charged for each member that a command adds. The shard then sends a command of its own to
@@ -102,8 +103,8 @@ impl RouteError {
 /// The future outcome of a routed command.
 pub type OutcomeFuture = BoxFuture<'static, Result<Outcome, RouteError>>;
 
-/// The future result of each receipt of a command.
-pub type ReceiptResults = BoxFuture<'static, Vec<Result<Outcome, RouteError>>>;
+/// The future result of each receipt of a command, with the CPU time to charge for applying it.
+pub type ReceiptResults = BoxFuture<'static, Vec<Result<(Outcome, Duration), RouteError>>>;
 
 /// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
 pub trait RouterBackend: Send + Sync + 'static {
@@ -122,6 +123,7 @@ pub trait RouterBackend: Send + Sync + 'static {
     fn submit_receipts(&self, receipts: Vec<(ConversationId, chat::Command)>) -> ReceiptResults {
         let submit = |(id, command): (ConversationId, _)| {
             self.submit(id.slot(), proto::encode_conversation_command(id, &command))
+                .map_ok(|outcome| (outcome, Duration::ZERO))
         };
         Box::pin(join_all(receipts.into_iter().map(submit)))
     }

@@ -69,6 +69,7 @@ impl CommandExecutor {
             // A file name must leave the disk like the text of a deleted message.
             pending.erased_bytes += name_bytes as u64;
         }
+        pending.is_no_op = !applied.changed;
         if applied.changed {
             pending.events.extend(state.is_none().then_some(ShardEvent::AssetDeleted(id)));
             pending.assets.assets.insert(id, state);
@@ -96,6 +97,7 @@ impl CommandExecutor {
         };
         let before = (storage, charge);
         let outcome = chat::apply_storage(&mut storage, &mut charge, at, command);
+        pending.is_no_op = before == (storage, charge);
         if before != (storage, charge) {
             writes.usage.insert(charge_key.0.clone(), storage);
             writes.charges.insert(charge_key, charge);

@@ -74,6 +74,26 @@ impl<K: Hash + Eq + Clone, V: CacheWeight> RowCache<K, V> {
         Ok(&mut entry.value)
     }
 
+    pub(super) fn contains(&self, key: &K) -> bool {
+        self.entries.contains(key)
+    }
+
+    pub(super) fn get(&mut self, key: &K) -> Option<&V> {
+        self.entries.get(key).map(|entry| &entry.value)
+    }
+
+    pub(super) fn insert(&mut self, key: K, value: V) {
+        self.remove(&key);
+        let rows = value.row_count();
+        self.rows += rows;
+        self.entries.put(key, CacheEntry { value, rows });
+    }
+
+    /// Forgets `key`, whose row has changed.
+    pub(super) fn remove(&mut self, key: &K) {
+        self.rows -= self.entries.pop(key).map_or(0, |entry| entry.rows);
+    }
+
     /// Returns a value that a command of the current batch has loaded. Panics if there is none.
     pub(super) fn expect_loaded(&self, key: &K) -> &V {
         let entry = self.entries.peek(key);

@@ -161,6 +161,11 @@ pub trait ShardListener: Send + Sync {
         self.on_events(batch.events);
     }
 
+    /// Receives the commands of one batch that changed no row, in log order.
+    fn on_no_ops(&self, group: GroupId, ranges: &[super::NoOpRange]) {
+        let _ = (group, ranges);
+    }
+
     /// Called with the bytes of the messages that a batch stored, less the content that it erased.
     fn on_resized(&self, group: GroupId, bytes: i64) {
         let _ = (group, bytes);
@@ -207,6 +212,10 @@ impl ShardListener for Vec<Box<dyn ShardListener>> {
 
     fn on_batch(&self, batch: &EventBatch<'_>) {
         self.iter().for_each(|listener| listener.on_batch(batch));
+    }
+
+    fn on_no_ops(&self, group: GroupId, ranges: &[super::NoOpRange]) {
+        self.iter().for_each(|listener| listener.on_no_ops(group, ranges));
     }
 
     fn on_resized(&self, group: GroupId, bytes: i64) {

@@ -1,4 +1,4 @@
-//! Executes the commands of committed log entries: decodes each command, prefetches the rows it
+//! Executes the commands of committed log entries: prefetches the rows that each one
 //! needs, calls the pure state machine in `chat`, and records the effects in the pending batch.
 //!
 //! Only prefetching reads the tables. Each command updates the cache immediately, so the next
@@ -12,15 +12,21 @@ use chat::{
     Blocks, ChangeKind, ChangeWriteSet, Command, CommitInfo, Conversation, ConversationId, Event,
     GroupId as ChatGroup, Outcome, Seq, Timestamp, User, UserCommand, UserId,
 };
+use proto::CommandResponse;
 use raft::{FatalError, GroupId};
 use store::tables::Tables;
 
 use super::applied::{FeedBounds, OutboxCounters};
 use super::cache::{CacheWeight, DEFAULT_CACHE_BYTES, RowCache, capacities};
 use super::event::{Audience, ShardEvent};
+use super::metering::MeteredTables;
 use super::pending_batch::PendingBatch;
 use super::prefetch::{self, MaxDedupKey, PrefetchResult};
+use super::targets::{RowSource, TargetCache};
 use super::{load, reports, threads};
+
+/// A command of receipts counts as slow if it must load more conversations than this.
+const QUICK_LOADS_MAX: usize = 4;
 
 /// A cached conversation. A `state` of `None` caches the fact that it does not exist.
 pub(super) struct CachedConversation {
@@ -77,7 +83,8 @@ impl CachedConversation {
 pub(super) struct CommandExecutor {
     pub(super) group: GroupId,
     pub(super) slots: Range<u16>,
-    pub(super) tables: Arc<dyn Tables>,
+    pub(super) tables: Arc<MeteredTables>,
+    pub(super) targets: TargetCache,
     pub(super) conversations: RowCache<ConversationId, CachedConversation>,
     pub(super) users: RowCache<UserId, CachedUser>,
     /// The size of the caches of all shards on this node.
@@ -97,7 +104,9 @@ impl CommandExecutor {
         let cache_bytes = DEFAULT_CACHE_BYTES;
         let (conversations, users) = capacities(cache_bytes, &slots);
         let (conversations, users) = (RowCache::new(conversations), RowCache::new(users));
-        Self { group, slots, tables, conversations, users, cache_bytes, counters, feed }
+        let tables = Arc::new(MeteredTables::new(tables));
+        let targets = TargetCache::new();
+        Self { group, slots, tables, targets, conversations, users, cache_bytes, counters, feed }
     }
 
     /// Sets the size of the caches of all shards on this node, of which this one takes its share.
@@ -110,6 +119,7 @@ impl CommandExecutor {
     pub(super) fn reset(&mut self, counters: OutboxCounters, feed: FeedBounds, slots: Range<u16>) {
         self.conversations.clear();
         self.users.clear();
+        self.targets = TargetCache::new();
         self.counters = counters;
         self.feed = feed;
         self.set_slots(slots);
@@ -123,107 +133,77 @@ impl CommandExecutor {
         self.slots = slots;
     }
 
-    /// Applies all commands of one log entry. Returns their encoded outcomes if `wants_outcomes` is
-    /// set.
-    ///
-    /// A command that cannot be decoded is fatal. A node of this cluster proposed it, so either its
-    /// bytes are corrupt or this node is too old to follow the log, and guessing would make the
-    /// replica diverge.
-    pub(super) fn apply_entry(
-        &mut self,
-        entry: Bytes,
-        wants_outcomes: bool,
-        pending: &mut PendingBatch,
-    ) -> Result<Vec<Bytes>, FatalError> {
-        let mut entry = proto::decode_entry(entry).map_err(decode_failure)?;
-        if !wants_outcomes && planted::bug(planted::Bug::FollowerAppliesBackwards) {
-            entry.commands.reverse();
+    /// Returns whether `command` may read many large rows, and so take long by itself.
+    pub(super) fn may_be_slow(&self, command: &proto::Command) -> bool {
+        match command {
+            proto::Command::Conversation { command: Command::Expire { .. }, .. }
+            | proto::Command::Import { .. }
+            | proto::Command::KeyBackup { .. }
+            | proto::Command::TrimFeed { .. }
+            | proto::Command::Split { .. } => true,
+            proto::Command::Receipts(receipts) => {
+                let loads = receipts.iter().filter(|(id, _)| !self.conversations.contains(id));
+                loads.count() > QUICK_LOADS_MAX
+            }
+            _ => false,
         }
-        let at = Timestamp(entry.at_ms);
-        let mut outcomes =
-            Vec::with_capacity(if wants_outcomes { entry.commands.len() } else { 0 });
-        for command in &entry.commands {
-            if runtime::upgrade::is_simulated_command(command) {
-                outcomes.extend(wants_outcomes.then(Bytes::new));
-                continue;
-            }
-            let command = proto::decode_command(command).map_err(decode_failure)?;
-            if slot_of(&command).is_some_and(|slot| !self.slots.contains(&slot)) {
-                // The slot was split off before this command was applied. The proposer retries at
-                // the new owner.
-                outcomes.extend(wants_outcomes.then(proto::encode_moved));
-                continue;
-            }
-            let outcome = match command {
-                proto::Command::Conversation { id, command } => {
-                    self.apply_conversation_command(id, at, command, pending)?
-                }
-                proto::Command::Receipts(receipts) => {
-                    let responses = self.apply_receipts(at, receipts, wants_outcomes, pending)?;
-                    outcomes
-                        .extend(wants_outcomes.then(|| proto::encode_receipt_responses(responses)));
-                    continue;
-                }
-                proto::Command::Import { id, after, messages } => {
-                    self.apply_import((id, after), at, messages, pending)?
-                }
-                proto::Command::User { user, command } => {
-                    self.apply_user_command(user, at, &command, pending)?
-                }
-                proto::Command::Asset { id, command } => {
-                    self.apply_asset_command(id, at, &command, pending)?
-                }
-                proto::Command::Storage { user, asset, command } => {
-                    self.apply_storage_command((user, asset), at, &command, pending)?
-                }
-                proto::Command::KeyBackup { user, command } => {
-                    self.apply_key_backup_command(&user, at, &command, pending)?
-                }
-                proto::Command::Report(command) => {
-                    reports::apply(&*self.tables, at, &command, pending)?
-                }
-                proto::Command::ReportUsage { user, conversation, report } => {
-                    self.apply_usage_report((user, conversation), at, report, pending)?
-                }
-                proto::Command::RaiseGrantEpoch { conversation, to } => {
-                    self.apply_raise_grant_epoch(conversation, at, to, pending)?
-                }
-                proto::Command::ClaimName { name, unused } => {
-                    self.apply_name_claim(at, &name, unused.as_ref(), pending)?
-                }
-                proto::Command::OutboxDone(up_to) => self.apply_outbox_done(at, up_to, pending),
-                proto::Command::TrimFeed { before } => self.apply_trim_feed(at, before, pending)?,
-                proto::Command::Webhook { id, command } => {
-                    self.apply_webhook_command(id, at, command, pending)?
-                }
-                proto::Command::Split { to, slots } => self.apply_split(at, to, &slots, pending)?,
-            };
-            if wants_outcomes {
-                outcomes.push(proto::encode_outcome(&outcome));
-            }
-        }
-        self.append_feed_row(at, pending);
-        Ok(outcomes)
     }
 
-    /// Applies each receipt as a command of its own.
-    fn apply_receipts(
+    /// Applies one command other than [`proto::Command::Receipts`].
+    pub(super) fn apply_command(
         &mut self,
         at: Timestamp,
-        receipts: Vec<(ConversationId, Command)>,
-        wants_outcomes: bool,
+        command: proto::Command,
         pending: &mut PendingBatch,
-    ) -> Result<Vec<Bytes>, FatalError> {
-        let mut responses = Vec::new();
-        for (id, command) in receipts {
-            if self.slots.contains(&id.slot()) {
-                let outcome = self.apply_conversation_command(id, at, command, pending)?;
-                responses.extend(wants_outcomes.then(|| proto::encode_outcome(&outcome)));
-            } else {
-                responses.extend(wants_outcomes.then(proto::encode_moved));
-            }
+    ) -> Result<CommandResponse, FatalError> {
+        if slot_of(&command).is_some_and(|slot| !self.slots.contains(&slot)) {
+            // The slot was split off before this command was applied. The proposer retries at the
+            // new owner.
+            return Ok(CommandResponse::Moved);
         }
-        Ok(responses)
+        let outcome = match command {
+            proto::Command::Conversation { id, command } => {
+                self.apply_conversation_command(id, at, command, pending)?
+            }
+            proto::Command::Receipts(_) => unreachable!("receipts are applied one by one"),
+            proto::Command::Import { id, after, messages } => {
+                self.apply_import((id, after), at, messages, pending)?
+            }
+            proto::Command::User { user, command } => {
+                self.apply_user_command(user, at, &command, pending)?
+            }
+            proto::Command::Asset { id, command } => {
+                self.apply_asset_command(id, at, &command, pending)?
+            }
+            proto::Command::Storage { user, asset, command } => {
+                self.apply_storage_command((user, asset), at, &command, pending)?
+            }
+            proto::Command::KeyBackup { user, command } => {
+                self.apply_key_backup_command(&user, at, &command, pending)?
+            }
+            proto::Command::Report(command) => {
+                reports::apply(&*self.tables, at, &command, pending)?
+            }
+            proto::Command::ReportUsage { user, conversation, report } => {
+                self.apply_usage_report((user, conversation), at, report, pending)?
+            }
+            proto::Command::RaiseGrantEpoch { conversation, to } => {
+                self.apply_raise_grant_epoch(conversation, at, to, pending)?
+            }
+            proto::Command::ClaimName { name, unused } => {
+                self.apply_name_claim(at, &name, unused.as_ref(), pending)?
+            }
+            proto::Command::ReplacePushClaim { address, expected, claim } => {
+                self.apply_push_claim(at, address, expected.as_ref(), claim, pending)?
+            }
+            proto::Command::OutboxDone(up_to) => self.apply_outbox_done(at, up_to, pending),
+            proto::Command::TrimFeed { before } => self.apply_trim_feed(at, before, pending)?,
+            proto::Command::Webhook { id, command } => {
+                self.apply_webhook_command(id, at, command, pending)?
+            }
+            proto::Command::Split { to, slots } => self.apply_split(at, to, &slots, pending)?,
+        };
+        Ok(CommandResponse::Outcome(outcome))
     }
 
     /// Applies imported messages until one is not accepted.
@@ -243,6 +223,8 @@ impl CommandExecutor {
                 break;
             }
         }
+        // The last message does not speak for the others.
+        pending.is_no_op = false;
         Ok(outcome)
     }
 
@@ -253,34 +235,32 @@ impl CommandExecutor {
         command: Command,
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
-        let name_taken = match &command {
-            Command::CreateGroup { group, .. } => self.user_exists(group)?,
-            _ => false,
+        let (name_taken, origin) = match &command {
+            Command::CreateGroup { group, origin, .. } => (self.user_exists(group)?, *origin),
+            _ => (false, None),
         };
         let tables = &*self.tables;
         let cached = load_conversation(&mut self.conversations, tables, id)?;
-        let PrefetchResult { mut prefetched, dedup_key } = match &command {
-            Command::Send(message) | Command::Import { message, .. } => {
-                prefetch::for_send(tables, pending, id, cached, message)?
-            }
-            Command::Change(change) => prefetch::for_change(tables, pending, id, change)?,
-            Command::Cleanup(command) => prefetch::for_cleanup(tables, pending, id, command)?,
-            Command::Expire { up_to, .. } => {
-                prefetch::for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
-            }
-            Command::UpdateGroup { custom: Some(_), .. } => {
-                prefetch::for_custom(tables, pending, id)?
-            }
-            _ => PrefetchResult::default(),
-        };
+        let PrefetchResult { mut prefetched, dedup_key } =
+            prefetch::for_command(tables, pending, id, cached, &command)?;
         prefetched.name_taken = name_taken;
         prefetched.blocks = cached.blocks;
-        prefetch::for_admission(tables, pending, id, &command, &mut prefetched)?;
-        if let Some(state) = &cached.state {
-            prefetch::for_channel(tables, pending, (id, state), &command, &mut prefetched)?;
+        if let Some(state) = &mut cached.state {
+            let source = RowSource { tables, pending, id };
+            self.targets.prefetch(source, state, &command, &mut prefetched)?;
         }
         let members_before = cached.state.as_ref().map(|state| state.members.len());
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
+        pending.is_no_op =
+            applied.event.is_none() && applied.outbox.is_empty() && applied.writes.is_empty();
+        self.targets.update(id, &applied.writes);
+        if let Some(written) = &applied.writes.change
+            && let ChangeKind::Reacted { seq, .. } = written.change.kind
+        {
+            // The event feed will read and send the whole message.
+            let bytes = self.targets.body_bytes(RowSource { tables, pending, id }, seq)?;
+            pending.charged_bytes += bytes;
+        }
         if let Some(state) = &cached.state {
             let existed = members_before.is_some();
             chat::conversation_events((id, existed), state, &applied, &mut pending.feed.events);
@@ -304,7 +284,8 @@ impl CommandExecutor {
                 && (members_before.is_none() || head.deleted && applied.writes.head)
             {
                 let key = proto::keys::group_name(&group.into());
-                pending.uncached_rows.insert(key, (!head.deleted).then(Bytes::new));
+                let row = (!head.deleted).then(|| proto::row::encode_group_name(origin));
+                pending.uncached_rows.insert(key, row);
             }
         }
         if !planted::bug(planted::Bug::OutboxNotDrained) {
@@ -334,6 +315,7 @@ impl CommandExecutor {
     ) -> Result<Outcome, FatalError> {
         let name_taken = command.creates_account() && self.group_exists(&id)?;
         let cached = load_user(&mut self.users, &*self.tables, &id)?;
+        let rows_before = pending.encoded_rows();
         let before = cached.state.as_ref().map(chat::UserSummary::from);
         let applied = chat::apply_user(&mut cached.state, at, command, name_taken);
         let after = cached.state.as_ref().filter(|_| applied.writes.account);
@@ -354,6 +336,9 @@ impl CommandExecutor {
         if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
             self.remove_key_backup(&id, pending)?;
         }
+        pending.is_no_op = applied.event.is_none()
+            && applied.writes == chat::UserWriteSet::default()
+            && pending.encoded_rows() == rows_before;
         pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
         Ok(applied.outcome)
     }
@@ -369,8 +354,27 @@ impl CommandExecutor {
         let decode = proto::row::decode_name_claim;
         let mut claim = prefetch::read_current_row(&*self.tables, pending, &key, decode)?;
         let outcome = chat::claim_name(&mut claim, at, name, unused);
+        pending.is_no_op = !matches!(outcome, Outcome::Accepted(_));
         if let (Outcome::Accepted(_), Some(claim)) = (&outcome, claim) {
             pending.uncached_rows.insert(key, Some(proto::row::encode_name_claim(&claim)));
+        }
+        Ok(outcome)
+    }
+
+    fn apply_push_claim(
+        &self,
+        at: Timestamp,
+        address: chat::PushAddress,
+        expected: Option<&chat::PushClaim>,
+        new: Option<chat::PushClaim>,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let key = proto::keys::push_claim(address);
+        let decode = proto::row::decode_push_claim;
+        let mut claim = prefetch::read_current_row(&*self.tables, pending, &key, decode)?;
+        let outcome = chat::replace_push_claim(&mut claim, at, expected, new);
+        if matches!(outcome, Outcome::Accepted(_)) {
+            pending.uncached_rows.insert(key, claim.as_ref().map(proto::row::encode_push_claim));
         }
         Ok(outcome)
     }
@@ -536,6 +540,7 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
         proto::Command::Report(_) => Some(chat::REPORTS_SLOT),
         proto::Command::Asset { id, .. } => Some(id.slot()),
         proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),
+        proto::Command::ReplacePushClaim { address, .. } => Some(address.slot()),
         proto::Command::Webhook { .. } => Some(chat::WEBHOOK_SLOT),
         proto::Command::Receipts(_) | proto::Command::TrimFeed { .. } => None,
         proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,

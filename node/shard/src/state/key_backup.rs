@@ -24,9 +24,13 @@ impl CommandExecutor {
         let state_before = self.key_backup_state(id, pending)?;
         let usage_before = self.storage_usage(id, &pending.assets)?;
         let (mut replaced, mut writes) = (BackupSize::default(), Vec::new());
+        let mut changes_entry = false;
         for (generation, entry, data) in command.entry_writes(&state_before) {
             let key = keys::key_backup_entry(id, generation, entry);
-            let stored_bytes = read_current_row(&*self.tables, pending, &key, |row| Ok(row.len()))?;
+            let compare = |row: &[u8]| Ok((row.len(), data != Some(row)));
+            let stored = read_current_row(&*self.tables, pending, &key, compare)?;
+            changes_entry |= stored.map_or(data.is_some(), |(_, differs)| differs);
+            let stored_bytes = stored.map(|(bytes, _)| bytes);
             if let Some(bytes) = stored_bytes {
                 replaced.count_entry(entry, bytes);
             }
@@ -39,8 +43,10 @@ impl CommandExecutor {
         let outcome =
             chat::apply_key_backup(user.as_mut(), &mut state, &mut usage, at, command, replaced);
         let (Outcome::Accepted(_), Some(user)) = (&outcome, user.as_ref()) else {
+            pending.is_no_op = true;
             return Ok(outcome);
         };
+        pending.is_no_op = !changes_entry && state == state_before && usage == usage_before;
 
         if requested_before != Some(user.cleanup.requested) {
             pending.record_user(id, &UserWriteSet { account: true, ..UserWriteSet::default() });

@@ -20,6 +20,7 @@ use proto::{keys, row};
 use raft::GroupId;
 use store::tables::Batch;
 
+use super::NoOpRange;
 use super::applied::OutboxCounters;
 use super::asset_state::PendingAssetWrites;
 use super::cache::RowCache;
@@ -48,6 +49,13 @@ pub(super) struct PendingBatch {
     pub(super) message_bytes: u64,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,
+    /// The bytes that the current command pays for besides those that it reads: what it writes, and
+    /// what the event feed will read for it.
+    pub(super) charged_bytes: usize,
+    /// The current command has changed no row. A restore loses a command that claims this wrongly.
+    pub(super) is_no_op: bool,
+    /// The earlier commands of which that was true.
+    pub(super) no_ops: Vec<NoOpRange>,
     /// Messages whose patch is to be deleted.
     removed_patches: BTreeSet<(ConversationId, Seq)>,
     /// Conversations whose retention period changed.
@@ -109,6 +117,11 @@ impl PendingBatch {
         self.change_dedup.get(key).copied()
     }
 
+    /// Returns how many of the batch's writes are already encoded.
+    pub(super) fn encoded_rows(&self) -> usize {
+        self.encoded.len()
+    }
+
     /// Returns a change if this batch writes it.
     pub(super) fn change(&self, id: ConversationId, number: ChangeNumber) -> Option<Change> {
         self.changes.get(&(id, number)).cloned()
@@ -133,11 +146,15 @@ impl PendingBatch {
 
     /// Inserts or overwrites a message's patch.
     pub(super) fn put_patch(&mut self, id: ConversationId, seq: Seq, patch: MessagePatch) {
+        self.charged_bytes += patch.byte_len();
         self.patches.insert((id, seq), patch);
     }
 
     /// Inserts or overwrites a change.
     pub(super) fn put_change(&mut self, change: Change) {
+        if let chat::ChangeKind::Edited { text: Some(text), .. } = &change.kind {
+            self.charged_bytes += text.len();
+        }
         self.changes.insert((change.conversation, change.number), change);
     }
 
@@ -293,7 +310,9 @@ impl PendingBatch {
         let writes_patch =
             record_change.erased_message.is_some() || !planted::bug(planted::Bug::EditNotStored);
         let patch = record_change.patch.clone().filter(|_| writes_patch);
-        self.patches.extend(patch.map(|patch| ((id, seq), patch)));
+        if let Some(patch) = patch {
+            self.put_patch(id, seq, patch);
+        }
         let erased = record_change.erased_message.clone();
         let erased = erased.filter(|_| !planted::bug(planted::Bug::DeletedContentRetained));
         self.erased.extend(erased.map(|message| ((id, seq), message)));
@@ -351,7 +370,9 @@ impl PendingBatch {
         enqueued: &[OutboxOp],
     ) {
         for enqueued in enqueued {
-            self.encoded.put(keys::outbox(group, counters.next), row::encode_outbox_item(enqueued));
+            let row = row::encode_outbox_item(enqueued);
+            self.charged_bytes += row.len();
+            self.encoded.put(keys::outbox(group, counters.next), row);
             counters.next += 1;
         }
     }

@@ -57,9 +57,35 @@ fn load_max_dedup_key(
     Ok(in_batch.max(stored).unwrap_or_default().into())
 }
 
+/// Prefetches the rows of `command`, except those of a message that it changes.
+pub(super) fn for_command(
+    tables: &dyn Tables,
+    pending: &mut PendingBatch,
+    id: ConversationId,
+    cached: &mut CachedConversation,
+    command: &Command,
+) -> Result<PrefetchResult, FatalError> {
+    let mut result = match command {
+        Command::Send(message) | Command::Import { message, .. } => {
+            for_send(tables, pending, id, cached, message)?
+        }
+        Command::Change(change) => for_change(tables, pending, id, change)?,
+        Command::Expire { up_to, .. } => {
+            for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
+        }
+        Command::UpdateGroup { custom: Some(_), .. } => for_custom(tables, pending, id)?,
+        _ => PrefetchResult::default(),
+    };
+    for_admission(tables, pending, id, command, &mut result.prefetched)?;
+    if let Some(state) = &cached.state {
+        for_channel(tables, pending, (id, state), command, &mut result.prefetched)?;
+    }
+    Ok(result)
+}
+
 /// Prefetches for a send: the deduplication record of its message id and, if it references assets,
 /// the conversation's grant epoch.
-pub(super) fn for_send(
+fn for_send(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
     id: ConversationId,
@@ -100,9 +126,9 @@ pub(super) fn for_send(
     Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
 }
 
-/// Prefetches for a change of a message: the deduplication record of its change id, and the current
-/// message with its patch.
-pub(super) fn for_change(
+/// Prefetches for a change of a message: the deduplication record of its change id. The message
+/// itself is left to [`targets`](super::targets).
+fn for_change(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
@@ -114,27 +140,12 @@ pub(super) fn for_change(
         None => read_row(tables, &key, row::decode_change_ref)?,
     };
     let record = record.filter(|_| !planted::bug(planted::Bug::ChangeRepeated));
-    let target = read_target(tables, pending, id, change.seq)?;
-    let prefetched = PrefetchedRows { prior_change: record, target, ..PrefetchedRows::default() };
+    let prefetched = PrefetchedRows { prior_change: record, ..PrefetchedRows::default() };
     Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
 }
 
-/// Prefetches the message that a cleanup command concerns, if any.
-pub(super) fn for_cleanup(
-    tables: &dyn Tables,
-    pending: &PendingBatch,
-    id: ConversationId,
-    command: &chat::CleanupCommand,
-) -> Result<PrefetchResult, FatalError> {
-    let mut result = PrefetchResult::default();
-    if let Some(seq) = command.target() {
-        result.prefetched.target = read_target(tables, pending, id, seq)?;
-    }
-    Ok(result)
-}
-
 /// Prefetches the size of the custom data that an update of a group replaces.
-pub(super) fn for_custom(
+fn for_custom(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
@@ -146,19 +157,9 @@ pub(super) fn for_custom(
     Ok(result)
 }
 
-fn read_target(
-    tables: &dyn Tables,
-    pending: &PendingBatch,
-    id: ConversationId,
-    seq: Seq,
-) -> Result<Option<MessageWithPatch>, FatalError> {
-    let Some(message) = read_message(tables, pending, id, seq)? else { return Ok(None) };
-    Ok(Some(MessageWithPatch { message, patch: read_patch(tables, pending, id, seq)? }))
-}
-
 /// Prefetches the messages that are to expire, with their patches. Reads nothing if the command
 /// will be refused anyway.
-pub(super) fn for_expiry(
+fn for_expiry(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
@@ -172,11 +173,7 @@ pub(super) fn for_expiry(
     }
     let mut expiring = Vec::new();
     for seq in due.map(Seq) {
-        let message = read_message(tables, pending, id, seq)?.ok_or_else(|| {
-            FatalError::new(format!(
-                "message {seq} of conversation {id} is missing from the tables"
-            ))
-        })?;
+        let message = read_message(tables, pending, id, seq)?;
         expiring.push(MessageWithPatch { message, patch: read_patch(tables, pending, id, seq)? });
     }
     Ok(PrefetchResult {
@@ -186,7 +183,7 @@ pub(super) fn for_expiry(
 }
 
 /// Prefetches the departures and revoked invitations that a command needs; most need none.
-pub(super) fn for_admission(
+fn for_admission(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
@@ -208,7 +205,7 @@ pub(super) fn for_admission(
 
 /// Prefetches the rows of the channel members that a command names. Reads nothing for any other
 /// conversation.
-pub(super) fn for_channel(
+fn for_channel(
     tables: &dyn Tables,
     pending: &PendingBatch,
     (id, state): (ConversationId, &Conversation),
@@ -227,22 +224,25 @@ pub(super) fn for_channel(
     Ok(())
 }
 
-fn read_message(
+/// Reads a message that must exist.
+pub(super) fn read_message(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
     seq: Seq,
-) -> Result<Option<Arc<Message>>, FatalError> {
+) -> Result<Arc<Message>, FatalError> {
     if let Some(erased) = pending.erased_message(id, seq) {
-        return Ok(Some(erased));
+        return Ok(erased);
     }
     let key = keys::message(id, seq);
     let row = match tables.get(&key)? {
         Some(row) => Some(row),
         None => pending.find_encoded(&key),
     };
-    let message = row.map(|row| row::decode_message(id, seq, &row)).transpose();
-    Ok(message.map_err(decode_failure)?.map(Arc::new))
+    let row = row.ok_or_else(|| {
+        FatalError::new(format!("message {seq} of conversation {id} is missing from the tables"))
+    })?;
+    row::decode_message(id, seq, &row).map(Arc::new).map_err(decode_failure)
 }
 
 pub(super) fn read_patch(

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
     ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, GrantEpoch, Member, MemberHistory, Message, MessageId, MessagePatch, NameClaim,
-    PushId, PushRegistration, SendDedupRecord, SenderState, Seq, StorageUsage, UserId,
-    UserProgress,
+    DeviceId, GrantEpoch, GroupOrigin, Member, MemberHistory, Message, MessageId, MessagePatch,
+    NameClaim, PushAddress, PushClaim, PushId, PushRegistration, SendDedupRecord, SenderState, Seq,
+    StorageUsage, UserId, UserProgress,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -382,6 +382,11 @@ impl ShardReader {
         rows.first().map(|(key, _)| keys::decode_user(key).map_err(corrupt_row)).transpose()
     }
 
+    /// Returns who chose the id of a group, if that was recorded and the group is not deleted.
+    pub fn group_origin(&self, group: &UserId) -> Result<Option<GroupOrigin>, StoreError> {
+        Ok(self.read_row(&keys::group_name(group), row::decode_group_name)?.flatten())
+    }
+
     /// Like [`Self::first_user`], for the groups that are not deleted.
     pub fn first_group(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
         let rows = self.first_rows(keys::groups_from(slot, from), 1)?;
@@ -517,6 +522,22 @@ impl ShardReader {
     pub fn push_users(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
         let rows = load::scan_all(&*self.tables, keys::push_user_range(slot))?;
         rows.iter().map(|(key, _)| keys::decode_push_user(key).map_err(corrupt_row)).collect()
+    }
+
+    /// Returns whether a push registration exists. Reads one row.
+    pub fn has_push_registration(&self, user: &UserId, push: PushId) -> Result<bool, StoreError> {
+        Ok(self.tables.get(&keys::push_registration(user, push))?.is_some())
+    }
+
+    /// Returns the claim on a device's push address.
+    pub fn push_claim(&self, address: PushAddress) -> Result<Option<PushClaim>, StoreError> {
+        self.read_row(&keys::push_claim(address), row::decode_push_claim)
+    }
+
+    /// Returns the claimed push addresses of a slot.
+    pub fn push_addresses(&self, slot: u16) -> Result<Vec<PushAddress>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::push_claim_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_push_claim(key).map_err(corrupt_row)).collect()
     }
 
     /// Returns those of `slots` that contain rows, at the cost of one seek per non-empty slot.

@@ -21,6 +21,7 @@ pub(super) fn apply(
             let open = read_current_row(tables, pending, &open_key, row::decode_open_reports)?;
             let (mut last, mut open) = (last.unwrap_or_default(), open.unwrap_or_default());
             let outcome = chat::create_report(&mut last, &mut open, at, report);
+            pending.is_no_op = !matches!(outcome, Outcome::Accepted(_));
             if let Outcome::Accepted(_) = outcome {
                 let subject = EventSubject::Report(last, report.message, report.reporter.clone());
                 pending.feed.events.push(FeedEvent { kind: EventType::ReportCreated, subject });

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chat::{CommitInfo, Outcome, Timestamp};
 use proto::{keys, row};
 use raft::{AppliedState, FatalError, GroupId};
-use store::tables::{Direction, KeyRange};
+use store::tables::{Direction, KeyRange, Tables as _};
 
 use super::applied::{self, FeedBounds, OutboxCounters};
 use super::executor::{CommandExecutor, decode_failure};

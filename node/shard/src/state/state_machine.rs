@@ -2,16 +2,19 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::keys;
 use raft::{
-    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, GroupId, Position,
-    RowReader, StateMachine, UsesReserveFn,
+    AppliedState, CommittedEntry, FatalError, FlushFn, GroupId, Position, RowReader, StateMachine,
+    UsesReserveFn,
 };
+use runtime::cost::CpuStopwatch;
 use store::tables::Tables;
 
 use super::applied::{self, AppliedRow};
+use super::apply_run::{ApplyRun, OpenEntry};
 use super::event::{EventBatch, ShardListener};
 use super::executor::CommandExecutor;
 use super::install::SnapshotInstaller;
@@ -20,6 +23,10 @@ use super::pending_batch::PendingBatch;
 use super::snapshot_view::SnapshotView;
 use super::split::PendingSplit;
 use crate::routing::router::SlotOwners;
+
+/// How long a batch may keep the Raft group's thread. A full entry of messages takes less, and so
+/// needs no other thread.
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// This node's replica of one shard's state machine.
 pub struct ShardStateMachine {
@@ -32,6 +39,8 @@ pub struct ShardStateMachine {
     leader_term: Option<u64>,
     outbox: OutboxHandle,
     owners: SlotOwners,
+    /// The batch between `start_apply` and `finish_apply`.
+    unfinished: Option<ApplyRun>,
 }
 
 impl ShardStateMachine {
@@ -68,7 +77,17 @@ impl ShardStateMachine {
             slots.clone(),
             applied.position.map_or(0, |position| position.index),
         );
-        Ok(Self { group, tables, listener, executor, applied, leader_term: None, outbox, owners })
+        Ok(Self {
+            group,
+            tables,
+            listener,
+            executor,
+            applied,
+            leader_term: None,
+            outbox,
+            owners,
+            unfinished: None,
+        })
     }
 
     /// Opens the shard of `group` outside a running node, to replay entries while preparing a
@@ -105,6 +124,52 @@ impl ShardStateMachine {
         Ok(())
     }
 
+    /// Applies `entries` until `time_slice` is used up. See [`StateMachine::start_apply`].
+    pub(super) fn apply_within(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+        time_slice: Option<Duration>,
+    ) -> Result<Option<Vec<Vec<Bytes>>>, FatalError> {
+        if entries.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+        if self.applied.position.is_none() {
+            self.installer().fall_back_to_staging()?;
+        }
+        self.resume(ApplyRun::new(entries), time_slice)
+    }
+
+    /// Continues `run`, and persists it unless it pauses. Without a `time_slice` it never pauses.
+    fn resume(
+        &mut self,
+        mut run: ApplyRun,
+        time_slice: Option<Duration>,
+    ) -> Result<Option<Vec<Vec<Bytes>>>, FatalError> {
+        let stopwatch = run.has_proposer.then(CpuStopwatch::start);
+        let cpu_time = || stopwatch.map_or(Duration::ZERO, CpuStopwatch::finish);
+        while let Some(entry) = self.next_entry(&mut run)? {
+            run.apply_entry(&mut self.executor, entry, time_slice)?;
+            if run.paused.is_some() {
+                run.cpu_time += cpu_time();
+                self.unfinished = Some(run);
+                return Ok(None);
+            }
+            self.set_split_states(&mut run.pending)?;
+        }
+        self.persist(std::mem::take(&mut run.pending))?;
+        run.cpu_time += cpu_time();
+        Ok(Some(run.encode_responses()))
+    }
+
+    fn next_entry(&mut self, run: &mut ApplyRun) -> Result<Option<OpenEntry>, FatalError> {
+        if run.paused.is_some() {
+            return Ok(run.paused.take());
+        }
+        let Some(mut entry) = run.entries.next() else { return Ok(None) };
+        self.advance(entry.position, std::mem::take(&mut entry.applied_membership))?;
+        OpenEntry::decode(entry).map(Some)
+    }
+
     /// Writes the batch atomically, then publishes its events.
     fn persist(&mut self, mut pending: PendingBatch) -> Result<(), FatalError> {
         let touched = pending.touched_conversations();
@@ -130,6 +195,10 @@ impl ShardStateMachine {
         self.publish_splits(&pending.splits);
         self.executor.conversations.trim(pending.conversations.keys());
         self.executor.users.trim(pending.users.iter());
+        self.executor.targets.trim();
+        if !pending.no_ops.is_empty() {
+            self.listener.on_no_ops(self.group, &pending.no_ops);
+        }
         self.notify_outbox();
         if !pending.events.is_empty() {
             let (events, indexes) = (&pending.events[..], &pending.event_indexes[..]);
@@ -216,33 +285,19 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError> {
-        if entries.is_empty() {
-            return Ok(Vec::new());
-        }
-        if self.applied.position.is_none() {
-            self.installer().fall_back_to_staging()?;
-        }
-        let mut pending = PendingBatch::default();
-        let mut outcomes = Vec::with_capacity(entries.len());
-        for entry in entries {
-            self.advance(entry.position, entry.applied_membership)?;
-            let skipped = planted::bug(planted::Bug::FollowerSkipsEntries)
-                && !entry.wants_outcomes
-                && entry.position.index.is_multiple_of(61);
-            outcomes.push(match entry.payload {
-                CommittedPayload::Commands(_) if skipped => Vec::new(),
-                CommittedPayload::Commands(bytes) => {
-                    let entry_outcomes =
-                        self.executor.apply_entry(bytes, entry.wants_outcomes, &mut pending)?;
-                    self.set_split_states(&mut pending)?;
-                    pending.event_indexes.resize(pending.events.len(), entry.position.index);
-                    entry_outcomes
-                }
-                CommittedPayload::Membership(_) | CommittedPayload::Blank => Vec::new(),
-            });
-        }
-        self.persist(pending)?;
-        Ok(outcomes)
+        Ok(self.apply_within(entries, None)?.expect("only a time slice pauses a batch"))
+    }
+
+    fn start_apply(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+    ) -> Result<Option<Vec<Vec<Bytes>>>, FatalError> {
+        self.apply_within(entries, Some(TIME_SLICE))
+    }
+
+    fn finish_apply(&mut self) -> Result<Vec<Vec<Bytes>>, FatalError> {
+        let run = self.unfinished.take().expect("`start_apply` has paused a batch");
+        Ok(self.resume(run, None)?.expect("only a time slice pauses a batch"))
     }
 
     fn view(&self) -> Result<Box<dyn RowReader>, FatalError> {

@@ -3,6 +3,7 @@
 //! Random commands are generated from a seed, over small sets of names and numbers, so that
 //! duplicates, gaps, collisions and refusals are frequent.
 
+mod apply_costs;
 mod batch_visibility;
 mod costs;
 mod crashes;

@@ -72,6 +72,7 @@ pub fn create_group(group: &str, owner: &str, members: &[&str]) -> Command {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     }
 }

@@ -147,6 +147,7 @@ impl FakeCluster {
                 passive: false,
                 custom: None,
                 channel: false,
+                origin: None,
             },
         );
         id
@@ -170,6 +171,7 @@ impl FakeCluster {
             passive: false,
             custom: None,
             channel: true,
+            origin: None,
         };
         let outcome = self.apply(id, &create);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");

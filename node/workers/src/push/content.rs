@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use shard::read::conversation_lists::unread_total;
 use shard::read::history::CountFor;
 use shard::read::query::{Recency, Shards};
+use tokio::sync::OnceCell;
 
 /// With two names of 256 bytes, this fits the 4 KiB that every push service accepts.
 const PREVIEW_CHARS_MAX: usize = 140;
@@ -54,15 +55,23 @@ impl MessagePreview {
 
 impl PushContent {
     /// Adds what other shards know. A notification goes out without what cannot be read now.
-    pub(super) async fn add_name_and_badge(&mut self, shards: &Shards, user: &UserId) {
+    pub(super) async fn add_name_and_badge(
+        &mut self,
+        shards: &Shards,
+        user: &UserId,
+        badge: &OnceCell<Option<u64>>,
+    ) {
         if let Some(message) = &mut self.message
             && let Ok(Some(account)) = shards.user(&message.sender).await
             && !account.display_name.is_empty()
         {
             message.sender_name = account.display_name;
         }
-        let total = unread_total(shards, user, (Recency::Monotonic, CountFor::Push)).await;
-        self.badge = total.ok().map(|total| total.messages.count.max(self.unread));
+        let count = || async {
+            let total = unread_total(shards, user, (Recency::Monotonic, CountFor::Push)).await;
+            total.ok().map(|total| total.messages.count)
+        };
+        self.badge = badge.get_or_init(count).await.map(|count| count.max(self.unread));
     }
 
     /// Adds the content's fields to a JSON object.

@@ -15,6 +15,8 @@ use futures::future::join_all;
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
 use runtime::backoff;
+use runtime::cost::{self, Payer};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::content::PushContent;
@@ -57,6 +59,8 @@ pub(super) struct PushJob {
     /// If set, the job notifies only of this channel's posts; otherwise only of other messages.
     /// Follow-up jobs are always of the second kind, and find the posts that are left.
     pub(super) channel: Option<ConversationId>,
+    /// The badge count reads all of the user's conversations, so a job's notifications share one.
+    pub(super) badge: OnceCell<Option<u64>>,
     pub(super) retries: UserRetries,
 }
 
@@ -67,7 +71,9 @@ impl PushJob {
     /// Runs the job. Failed deliveries and reads are rescheduled.
     pub(super) async fn run(self) -> JobResult {
         let mut channels = Vec::new();
-        match self.process(&mut channels).await {
+        let budget = self.context.budgets.of(&Payer::Jobs(self.user.clone()));
+        let result = cost::metered(Some(budget), self.process(&mut channels)).await;
+        match result {
             Ok((retries, next)) => JobResult { user: self.user, retries, next, channels },
             Err(problem) => {
                 tracing::debug!(?problem, "cannot read a user's push state; will retry");
@@ -175,6 +181,8 @@ impl PushJob {
             if let Some(waiting) = earlier.filter(|earlier| earlier.due > Instant::now()) {
                 return self.postpone(id, &mut progress, earlier, waiting.due).await;
             }
+            // Before taking a permit that other users need.
+            cost::pace().await;
             if !self.is_leader() || Instant::now() >= deadline {
                 break;
             }
@@ -258,7 +266,14 @@ impl PushJob {
         };
         let Some(mut content) = content else { return Ok(PushResult::Accepted) };
         if with_preview {
-            Box::pin(content.add_name_and_badge(&self.context.shards, &self.user)).await;
+            Box::pin(content.add_name_and_badge(&self.context.shards, &self.user, &self.badge))
+                .await;
+        }
+        // Another user may have registered the device since this job began.
+        if !is_webhook
+            && !self.context.shards.has_push_registration(&self.user, delivery.push).await?
+        {
+            return Ok(PushResult::Gone);
         }
         Ok(self.context.sender.send(delivery, &content).await)
     }

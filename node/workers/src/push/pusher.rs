@@ -9,6 +9,7 @@ use chat::{SLOTS, UserId};
 use delivery::presence::Presence;
 use runtime::clock::{Clock, Entropy};
 use runtime::config::PushConfig;
+use runtime::cost::Budgets;
 use runtime::outgoing::OutgoingHttp;
 use runtime::pool::yield_periodically;
 use shard::meta::cluster_view::ClusterView;
@@ -53,6 +54,8 @@ const RETRY_USERS_MAX: usize = 100_000;
 pub struct PusherDeps {
     /// Hints from shard events.
     pub hints: PushHints,
+    /// Limits the CPU time of each user's jobs.
+    pub budgets: Arc<Budgets>,
     /// The cluster's settings, placement and leaders.
     pub cluster: ClusterView,
     /// Reads the shards and routes commands to their leaders.
@@ -75,6 +78,7 @@ pub struct PusherDeps {
 
 /// The state shared by all push jobs.
 pub(super) struct JobContext {
+    pub(super) budgets: Arc<Budgets>,
     pub(super) cluster: ClusterView,
     pub(super) shards: Shards,
     pub(super) presence: Presence,
@@ -134,6 +138,7 @@ impl Pusher {
         };
         let channels = ChannelQueue::new(deps.settings.grace_period());
         let context = JobContext {
+            budgets: deps.budgets,
             cluster: cluster.clone(),
             shards: shards.clone(),
             presence,
@@ -339,6 +344,7 @@ impl Pusher {
             user,
             grace_elapsed,
             channel: None,
+            badge: Default::default(),
             retries,
         })
     }

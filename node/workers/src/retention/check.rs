@@ -87,14 +87,11 @@ impl RetentionChecker {
             }
             let mut next = None;
             if let Some(retention) = head.prefix_retention(cluster_retention) {
-                let oldest = Self::message_times(shard, id, head.expired, 1)?.pop();
-                next = oldest.map(|(_, at)| retention.expires_at(at));
-                if next.is_some_and(|due| due <= now) {
+                let range = MessageRange::after(head.expired, EXPIRE_MAX as usize);
+                let (due, expired) = read_expired(shard, id, range, retention, now)?;
+                next = due;
+                if let Some(up_to) = expired.last().map(|message| message.seq) {
                     overdue_since = overdue_since.or(next);
-                    let mut expired =
-                        Self::message_times(shard, id, head.expired, EXPIRE_MAX as usize)?;
-                    expired.retain(|(_, at)| retention.has_expired(*at, now));
-                    let Some(&(up_to, _)) = expired.last() else { continue };
                     let expire = Command::Expire { up_to, cluster_retention };
                     if !self.propose(id, &expire, expired.len() as u32).await {
                         return Ok(CheckResult { next: retry_at, overdue_since });
@@ -149,14 +146,12 @@ impl RetentionChecker {
             limit: COMMANDS_PER_CHECK_MAX,
             direction: Direction::OldestFirst,
         };
-        let mut messages = shard.messages(id, range)?;
-        let due = messages.first().map(|message| span.retention.expires_at(message.at));
-        messages.retain(|message| span.retention.has_expired(message.at, now));
+        let (due, mut messages) = read_expired(shard, id, range, span.retention, now)?;
         let Some(up_to) = messages.last().map(|message| message.seq) else {
             return Ok((due, true));
         };
         // Handshakes stay, because a device that was offline needs all of them.
-        messages.retain(chat::Message::has_content);
+        messages.retain(|message| message.has_content);
         for message in messages {
             let delete = Command::Change(ChangeMessage {
                 by: message.sender,
@@ -170,18 +165,6 @@ impl RetentionChecker {
             }
         }
         Ok((due, self.propose(id, &Command::MarkExpired { up_to }, 1).await))
-    }
-
-    /// Returns the seq and timestamp of the first `limit` messages after `after`.
-    fn message_times(
-        shard: &LocalShard,
-        id: ConversationId,
-        after: Seq,
-        limit: usize,
-    ) -> Result<Vec<(Seq, Timestamp)>, StoreError> {
-        let span = MessageRange { after, before: None, limit, direction: Direction::OldestFirst };
-        let messages = shard.messages(id, span)?;
-        Ok(messages.into_iter().map(|message| (message.seq, message.at)).collect())
     }
 
     /// Proposes an idempotent command that erases up to `messages` messages, and returns whether it
@@ -201,6 +184,46 @@ impl RetentionChecker {
             }
         }
     }
+}
+
+/// A message whose retention period has ended.
+struct ExpiredMessage {
+    seq: Seq,
+    sender: UserId,
+    has_content: bool,
+}
+
+/// Returns when the first message of `range` was or is due, and the messages that have expired by
+/// `now`. A user can cause a check at will, so it reads at most one more than twice as many.
+fn read_expired(
+    shard: &LocalShard,
+    id: ConversationId,
+    range: MessageRange,
+    retention: Retention,
+    now: Timestamp,
+) -> Result<(Option<Timestamp>, Vec<ExpiredMessage>), StoreError> {
+    let mut due = None;
+    let mut expired = Vec::<ExpiredMessage>::new();
+    while expired.len() < range.limit {
+        let count = expired.len();
+        let after = expired.last().map_or(range.after, |message| message.seq);
+        let limit = (count + 1).min(range.limit - count);
+        for message in shard.messages(id, MessageRange { after, limit, ..range })? {
+            due.get_or_insert(retention.expires_at(message.at));
+            if retention.has_expired(message.at, now) {
+                let has_content = message.has_content();
+                expired.push(ExpiredMessage {
+                    seq: message.seq,
+                    sender: message.sender,
+                    has_content,
+                });
+            }
+        }
+        if expired.len() < count + limit {
+            break;
+        }
+    }
+    Ok((due, expired))
 }
 
 fn retry_time(now: Timestamp) -> Timestamp {

@@ -12,6 +12,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let message_id = message().message_id;
     let asset_id = AssetId::new(*b"0123456789abcdef");
     let push = chat::PushId(0x0123_4567_89ab_cdef);
+    let address = chat::PushAddress([7; 32]);
     let all = [
         ("head", Key::Head(id), keys::head(id)),
         ("member", Key::Member(id, alice.clone()), keys::member(id, &alice)),
@@ -69,6 +70,7 @@ pub(super) fn samples() -> Vec<Sample> {
             keys::attachment(id, asset_id, Seq(300)),
         ),
         ("grant_epoch", Key::GrantEpoch(id), keys::grant_epoch(id)),
+        ("push_claim", Key::PushClaim(address), keys::push_claim(address)),
         ("name_claim", Key::NameClaim(user("alice")), keys::name_claim(&user("alice"))),
         ("applied", Key::Applied(group), keys::applied(group)),
         ("outbox", Key::Outbox(group, 41), keys::outbox(group, 41)),

@@ -46,6 +46,7 @@ pub(super) fn samples() -> Vec<Sample> {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     };
     let open = UserCommand::OpenSession {
         password_hash: "$argon2id$".into(),
@@ -215,6 +216,37 @@ pub(super) fn samples() -> Vec<Sample> {
             for_alice(UserCommand::SetKeyPackage { device, key_package: vec![5; 6] }),
         ),
         ("claim_name", Command::ClaimName { name: user("Alice"), unused: Some(user("ALICE")) }),
+        ("delete_direct", conversation(chat::Command::Cleanup(chat::CleanupCommand::DeleteDirect))),
+        (
+            "replace_push_claim",
+            Command::ReplacePushClaim {
+                address: chat::PushAddress([7; 32]),
+                expected: Some(chat::PushClaim {
+                    user: user("alice"),
+                    push: chat::PushId(5),
+                    at: chat::Timestamp(7),
+                }),
+                claim: Some(chat::PushClaim {
+                    user: user("bob"),
+                    push: chat::PushId(6),
+                    at: chat::Timestamp(8),
+                }),
+            },
+        ),
+        (
+            "create_imported_group",
+            conversation(chat::Command::CreateGroup {
+                group: team(),
+                name: "The team".into(),
+                owner: user("alice"),
+                members: BTreeSet::new(),
+                history: HistoryVisibility::All,
+                passive: false,
+                custom: None,
+                channel: false,
+                origin: Some(chat::GroupOrigin::Import),
+            }),
+        ),
         ("trim_feed", Command::TrimFeed { before: chat::Timestamp(41) }),
         (
             "webhook_create",

@@ -260,6 +260,23 @@ pub(super) fn samples() -> Vec<Sample> {
                 row::decode_name_claim,
             )
         },
+        {
+            let claim = chat::PushClaim {
+                user: user("alice"),
+                push: chat::PushId(5),
+                at: chat::Timestamp(7),
+            };
+            sample(
+                "push_claim",
+                claim.clone(),
+                row::encode_push_claim(&claim),
+                row::decode_push_claim,
+            )
+        },
+        {
+            let origin = Some(chat::GroupOrigin::User);
+            sample("group_name", origin, row::encode_group_name(origin), row::decode_group_name)
+        },
         sample("scrub", scrub, row::encode_scrub(scrub), row::decode_scrub),
         sample("upload", upload.clone(), row::encode_upload(&upload), row::decode_upload),
         sample("storage", storage, row::encode_storage_usage(&storage), row::decode_storage_usage),

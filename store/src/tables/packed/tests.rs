@@ -115,3 +115,13 @@ fn forged_pointer_is_corruption() {
         assert!(are_suspect(dir.path()));
     }
 }
+
+#[test]
+fn large_value_shares_its_pack_with_no_other() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let value = |number| Some(vec![7; if number == 2 { 380_000 } else { 50 }].into());
+    write(&*open(dir.path()), 0..5, value);
+    let (_, rows) = open_raw_tables(dir.path()).expect("intact");
+    let pack = |number| Some(Pointer::decode(&rows.get(&key(number)).ok()??)?.pack);
+    assert_eq!([0, 1, 2, 3, 4].map(pack), [0, 0, 1, 2, 2].map(Some));
+}

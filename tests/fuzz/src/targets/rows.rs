@@ -73,6 +73,7 @@ pub(super) fn key(data: &[u8]) {
         Key::GroupInfo(id) => keys::group_info(*id),
         Key::GroupCustom(id) => keys::group_custom(*id),
         Key::GrantEpoch(id) => keys::grant_epoch(*id),
+        Key::PushClaim(address) => keys::push_claim(*address),
         Key::NameClaim(name) => keys::name_claim(name),
         Key::Applied(group) => keys::applied(*group),
         Key::Outbox(group, number) => keys::outbox(*group, *number),

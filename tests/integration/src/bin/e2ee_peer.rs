@@ -11,6 +11,12 @@
 //! | `/number` | `{"number"}`: the safety number, or null |
 //! | `/verify [NUMBER]` | `{"verified": true}`; by default with the current number |
 //! | `/unverify` | `{"verified": false}` |
+//! | `/verification` | `{"verification", "pausedBy": [USER], "warnings": [{"user", "device"}]}` |
+//! | `/dismiss [USER]` | `{"dismissed": USER}`; by default the warnings about the peer |
+//! | `/identity` | `{"identity", "code"}`: `approved`, or `unapproved` or `superseded` with a code |
+//! | `/approve CODE` | `{"granted": true}`, once the grant is published |
+//! | `/wait-approved` | `{"approved": true}`, once this device is approved |
+//! | `/reset-identity` | `{"reset": true}`, once the new identity is published |
 //! | `/queue TEXT` | `{"queued"}`: sends without waiting, for example while sending is paused |
 //! | `/edit SEQ TEXT` | `{"edited": SEQ}` |
 //! | `/react SEQ [REACTION]` | `{"reacted": SEQ}` |
@@ -34,8 +40,8 @@ use std::process::ExitCode;
 
 use chat::{CanonicalId, Seq, UserId};
 use client::{
-    Client, ClientEvent, Consistency, EncryptionStatus, HistoryQuery, Inbox, NewDevice,
-    OutgoingMessage, Recipient, RecoveryKey,
+    Client, ClientEvent, Consistency, EncryptionStatus, HistoryQuery, IdentityError,
+    IdentityStatus, Inbox, NewDevice, OutgoingMessage, Recipient, RecoveryKey,
 };
 use proto::frames::{Change, Message, change_kind::Kind};
 use serde_json::{Value, json};
@@ -93,17 +99,18 @@ async fn run_line(client: &Client, peer: &UserId, line: &str) -> Result<Value, B
             Ok(()) => json!({ "encrypted": true }),
             Err(error) => json!({ "encrypted": false, "error": error.to_string() }),
         },
-        "/number" => json!({ "number": client.safety_number(peer).await? }),
-        "/verify" => {
-            let current = client.safety_number(peer).await?.unwrap_or_default();
-            let number = if argument.is_empty() { current.as_str() } else { argument };
-            client.verify(&to, peer, number).await?;
-            json!({ "verified": true })
+        "/number" | "/verify" | "/unverify" | "/verification" | "/dismiss" => {
+            run_contact_command(client, peer, command, argument).await?
         }
-        "/unverify" => {
-            client.unverify(peer).await?;
-            json!({ "verified": false })
+        "/identity" => identity_json(client.identity_status().await?),
+        "/approve" => {
+            client.approve_device(&argument.parse()?).await?;
+            json!({ "granted": true })
         }
+        "/wait-approved" => {
+            client.wait_for_approval().await.map(|()| json!({ "approved": true }))?
+        }
+        "/reset-identity" => client.reset_identity().await.map(|()| json!({ "reset": true }))?,
         "/queue" => {
             drop(client.enqueue(OutgoingMessage::text(to, argument)).await?);
             json!({ "queued": argument })
@@ -128,6 +135,7 @@ async fn run_line(client: &Client, peer: &UserId, line: &str) -> Result<Value, B
         "/restore" => {
             let key: RecoveryKey = argument.parse()?;
             let report = client.restore_key_backup(&key).await?;
+            client.flush_identity().await?;
             json!({ "restored": report.restored, "damaged": report.damaged })
         }
         "/timeline" => json!({ "timeline": timeline(client, to).await? }),
@@ -135,6 +143,50 @@ async fn run_line(client: &Client, peer: &UserId, line: &str) -> Result<Value, B
             Ok(receipt) => json!({ "sent": line, "seq": receipt.seq.0 }),
             Err(error) => json!({ "sent": line, "error": error.to_string() }),
         },
+    })
+}
+
+fn identity_json(status: IdentityStatus) -> Value {
+    let (state, code) = match status {
+        IdentityStatus::Approved => ("approved", None),
+        IdentityStatus::Unapproved(code) => ("unapproved", Some(code.to_string())),
+        IdentityStatus::Superseded(code) => ("superseded", Some(code.to_string())),
+    };
+    json!({ "identity": state, "code": code })
+}
+
+/// Runs a command about the verification of the peer.
+async fn run_contact_command(
+    client: &Client,
+    peer: &UserId,
+    command: &str,
+    argument: &str,
+) -> Result<Value, BoxError> {
+    let to = Recipient::User(peer.clone());
+    Ok(match command {
+        "/number" => match client.safety_number(peer).await {
+            Err(IdentityError::NotApproved | IdentityError::NoIdentity) => {
+                json!({ "number": null })
+            }
+            number => json!({ "number": number? }),
+        },
+        "/verify" => {
+            let current = client.safety_number(peer).await?;
+            let number = if argument.is_empty() { current.as_str() } else { argument };
+            client.verify(peer, number).await?;
+            json!({ "verified": true })
+        }
+        "/unverify" => client.unverify(peer).await.map(|()| json!({ "verified": false }))?,
+        "/dismiss" => {
+            let user = if argument.is_empty() { peer.clone() } else { UserId::parse(argument)? };
+            client.dismiss_warnings(&user).await?;
+            json!({ "dismissed": user })
+        }
+        _ => json!({
+            "verification": format!("{:?}", client.verification(&to, peer).await?),
+            "pausedBy": client.paused_by(&to).await?,
+            "warnings": devices_json(&client.device_warnings().await?),
+        }),
     })
 }
 

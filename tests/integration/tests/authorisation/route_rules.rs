@@ -156,6 +156,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "GET /v1/admin/hooks/before-send",
             "PUT /v1/admin/hooks/before-send",
             "DELETE /v1/admin/hooks/before-send",
+            "DELETE /v1/admin/conversations",
             "DELETE /v1/admin/messages/{id}",
             "DELETE /v1/admin/messages/{id}/reactions/{user}",
             "GET /v1/admin/reports",

@@ -2,6 +2,7 @@
 //! devices that can crash and restart from their stored secrets.
 
 mod attacks;
+mod identities;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -73,7 +74,7 @@ enum SubmitOutcome {
     EncryptedOnly,
 }
 
-fn user(name: &str) -> UserId {
+pub(super) fn user(name: &str) -> UserId {
     UserId::parse(name).expect("valid")
 }
 
@@ -222,6 +223,7 @@ impl Simulation {
                 self.packages.insert(identity, package.clone());
                 KeyResponse::Published
             }
+            KeyRequest::FetchDevices { user, .. } => KeyResponse::Devices(self.device_list(user)),
             _ if !self.is_member(index) => KeyResponse::Refused,
             KeyRequest::FetchGroupInfo(_) if self.epoch == 0 => KeyResponse::NotEncrypted,
             KeyRequest::FetchGroupInfo(_) => {
@@ -235,7 +237,8 @@ impl Simulation {
                 let packages = self.packages.iter().filter(|(one, _)| is_selected(one));
                 let packages =
                     packages.map(|(publisher, one)| (publisher.clone(), one.clone())).collect();
-                KeyResponse::Roster { members: self.members.clone(), packages }
+                let recipient = (self.recipient_for)(identity.user.as_str());
+                KeyResponse::Roster { recipient, members: self.members.clone(), packages }
             }
         };
         meanwhile(self);
@@ -421,7 +424,9 @@ impl Simulation {
             let mut busy = false;
             for index in 0..self.devices.len() {
                 busy |= self.deliver_next(index)
+                    | self.serve_lookup(index)
                     | self.serve_request(index)
+                    | self.serve_lookup(index)
                     | self.send_next_if_member(index);
             }
             let waits = |device: &TestDevice| {
@@ -488,21 +493,6 @@ impl Simulation {
 
     pub(super) fn has_given_up(&self, index: usize) -> bool {
         self.devices[index].keys.has_given_up(self.id)
-    }
-
-    pub(super) fn safety_number(&self, index: usize, other: &str) -> Option<String> {
-        self.devices[index].keys.safety_number(self.id, &user(other))
-    }
-
-    pub(super) fn verify(&mut self, index: usize, other: &str, number: &str) -> bool {
-        let is_current = self.devices[index].keys.verify(self.id, &user(other), number, 1);
-        self.persist(index);
-        is_current
-    }
-
-    pub(super) fn unverify(&mut self, index: usize, other: &str) {
-        self.devices[index].keys.unverify(&user(other), 1);
-        self.persist(index);
     }
 
     /// Returns the users of the devices that the device has not announced yet.

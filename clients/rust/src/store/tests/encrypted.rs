@@ -293,19 +293,52 @@ fn search_finds_the_current_text_of_encrypted_conversations_only() {
 
 #[cfg(feature = "mls")]
 #[test]
-fn node_cannot_remove_the_announcement_of_a_device() {
+fn node_cannot_change_or_hide_a_handshake_that_the_user_must_see() {
+    use encryption_status::{processed_handshake_body, unreadable_body, with_silent};
+
+    use crate::UnreadableReason::{BeforeJoining, InvalidHandshake};
+
     for_each_store(|store| {
         let added = [crate::NewDevice { user: user("ben"), device: DeviceId(9) }];
-        let handshake = with_body(1, "ben", encryption_status::processed_handshake_body(1, &added));
-        let state = Some(frames::MessageState { deleted: true, ..Default::default() });
-        let deleted = frames::Message { state, ..with_body(1, "ben", Default::default()) };
+        let notices = [
+            with_body(1, "ben", processed_handshake_body(1, &added)),
+            with_body(2, "ben", unreadable_body(1, InvalidHandshake)),
+        ];
+        let record = |message: &frames::Message| Record::Message(Box::new(message.clone()));
+        for notice in &notices {
+            let seq = notice.seq;
+            let state = Some(frames::MessageState { deleted: true, ..Default::default() });
+            let deleted = frames::Message { state, ..with_body(seq, "ben", Default::default()) };
+            let silent =
+                with_body(seq, "eve", with_silent(unreadable_body(1, BeforeJoining), true));
+            let records = [
+                record(&deleted),
+                record(notice),
+                sealed(seq, "ben", Content::Handshake(frames::Handshake::default())),
+                change_record(seq, "ben", Kind::Deleted(seq)),
+                record(&deleted),
+                record(&silent),
+                record(&frames::Message { chain: "another".into(), ..silent }),
+                edit(seq, "ben", 1, "decrypted"),
+                restored(seq, "ben", "from the backup"),
+            ];
+            let conflicts = store.commit(&records, CommitMode::Durable).expect("committed");
+            assert_eq!(conflicts, [], "a conflict would discard the history");
+        }
+        assert_eq!(history(store).messages, notices);
+    });
+}
+
+#[test]
+fn expiry_and_a_claimed_rewrite_leave_the_secrets_that_hold_the_warnings() {
+    for_each_store(|store| {
+        let conversation = direct_with("ben");
         let records = [
-            Record::Message(Box::new(handshake)),
-            sealed(1, "ben", Content::Handshake(frames::Handshake::default())),
-            change_record(1, "ben", Kind::Deleted(1)),
-            Record::Message(Box::new(deleted)),
+            Record::Secret { conversation: None, name: b"trust".to_vec(), value: Some(vec![1]) },
+            Record::Expired { conversation, up_to: Seq(u64::MAX) },
+            Record::ResetConversation(conversation),
         ];
         commit_durably(store, &records);
-        assert_eq!(crate::NewDevice::announced_by(&history(store).messages[0]), added);
+        assert_eq!(store.load(&anna()).expect("loaded").secrets.len(), 1);
     });
 }

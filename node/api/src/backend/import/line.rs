@@ -101,6 +101,7 @@ fn parse_message(line: ImportedMessage, now: Timestamp) -> Result<Line, Problem>
             format!("must be at most {TEXT_BYTES_MAX} bytes"),
         ));
     }
+    proto::text::check_graphemes("messageText", &line.message_text)?;
     let parse_id = |field, id: &str| MessageId::parse(id).map_err(|it| invalid_field(field, it));
     Ok(Line::Message(MessageLine {
         conversation,

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_types::import::ImportCounts;
 use chat::{
-    Body, Command, ConversationHead, ConversationId, DeviceId, GrantEpoch, ListTarget, Message,
-    MessageId, Outcome, SendMessage, Seq, Timestamp, UserCommand, UserId,
+    Body, Command, ConversationHead, ConversationId, ConversationKind, DeviceId, GrantEpoch,
+    GroupOrigin, ListTarget, Message, MessageId, Outcome, SendMessage, Seq, Timestamp, UserCommand,
+    UserId,
 };
 use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
@@ -22,7 +23,7 @@ use shard::state::ShardReader;
 use store::StoreError;
 
 use super::line::MessageLine;
-use super::{CONCURRENCY, NameOwner, ReadName, bad_line};
+use super::{CONCURRENCY, NameOwner, ReadName, TAKEN_BY_USER, bad_line};
 use crate::ApiState;
 use crate::extract::invalid_field;
 
@@ -33,10 +34,11 @@ pub(super) async fn store(
 ) -> Result<ImportCounts, Problem> {
     let users = lines.iter().flat_map(|(_, line)| line.receiver.iter().chain([&line.sender]));
     let owners = read_owners(state, users.cloned().collect()).await?;
+    let issuer = state.authenticator.issuers.application();
     let mut by_conversation = BTreeMap::<_, Vec<_>>::new();
     for (number, line) in lines {
-        let refusal = check_user(&owners, "senderId", &line.sender)
-            .or_else(|| check_user(&owners, "receiverId", line.receiver.as_ref()?));
+        let refusal = check_user(&owners[&line.sender], "senderId", issuer)
+            .or_else(|| check_user(&owners[line.receiver.as_ref()?], "receiverId", issuer));
         by_conversation.entry(line.conversation).or_default().push(CheckedLine {
             number,
             line,
@@ -91,7 +93,7 @@ async fn store_batches(
     record_participation(state, senders).await
 }
 
-async fn read_owners(
+pub(super) async fn read_owners(
     state: &ApiState,
     users: BTreeSet<UserId>,
 ) -> Result<BTreeMap<UserId, NameOwner>, Problem> {
@@ -100,9 +102,13 @@ async fn read_owners(
     Ok(users.into_iter().zip(owners).collect())
 }
 
-fn check_user(owners: &BTreeMap<UserId, NameOwner>, field: &str, user: &UserId) -> Option<Problem> {
-    match &owners[user] {
+fn check_user(owner: &NameOwner, field: &str, issuer: Option<&str>) -> Option<Problem> {
+    match owner {
         owner if owner.is_deleted_user() => Some(invalid_field(field, "is a deleted user")),
+        owner if owner.is_foreign_account(issuer) => Some(invalid_field(
+            field,
+            "is an account that is not the application's; choose another id",
+        )),
         NameOwner::User(_) => None,
         _ => Some(invalid_field(field, "is not a user; put their `user` line first")),
     }
@@ -252,7 +258,7 @@ impl KeyRead for PlanImport {
 
     fn read(&self, replica: &ShardReader, lines: &Self::Key) -> Result<Plan, StoreError> {
         let head = lines.first().map(|first| replica.head(first.line.conversation)).transpose()?;
-        let mut planner = Planner::new(replica, head.flatten());
+        let mut planner = Planner::new(replica, head.flatten())?;
         let (mut steps, mut refusal, mut senders) = (Vec::new(), None, BTreeSet::new());
         for checked in lines {
             match planner.plan(checked)? {
@@ -287,6 +293,7 @@ struct Planned<'a> {
 struct Planner<'a> {
     replica: &'a ShardReader,
     head: Option<ConversationHead>,
+    origin: Option<GroupOrigin>,
     /// The last seq before the batch.
     last_stored_seq: Seq,
     /// The last seq and its time, including the planned lines.
@@ -297,17 +304,22 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn new(replica: &'a ShardReader, head: Option<ConversationHead>) -> Self {
+    fn new(replica: &'a ShardReader, head: Option<ConversationHead>) -> Result<Self, StoreError> {
+        let origin = match head.as_ref().map(|head| &head.kind) {
+            Some(ConversationKind::Group { group, .. }) => replica.group_origin(&group.into())?,
+            _ => None,
+        };
         let with_messages = head.as_ref().filter(|head| head.last_seq > Seq(0));
         let last = with_messages.map(|head| (head.last_seq, head.last_at)).unwrap_or_default();
-        Self {
+        Ok(Self {
             replica,
             head,
+            origin,
             last_stored_seq: last.0,
             last_planned_seq: last.0,
             last_planned_at: last.1,
             planned: BTreeMap::new(),
-        }
+        })
     }
 
     fn plan(&mut self, checked: &'a CheckedLine) -> Result<Result<Step, Problem>, StoreError> {
@@ -339,7 +351,8 @@ impl<'a> Planner<'a> {
         let to = if line.receiver.is_some() { "receiverId" } else { "groupId" };
         let (field, reason) = match &self.head {
             None if line.receiver.is_none() => (to, "is not a group; put its `group` line first"),
-            Some(head) if head.deleted => (to, "is a deleted group"),
+            Some(head) if head.deleted => (to, "names a deleted conversation"),
+            Some(_) if self.origin == Some(GroupOrigin::User) => (to, TAKEN_BY_USER),
             Some(head) if head.encryption.is_some() => (to, "names an encrypted conversation"),
             Some(head) if !head.accepts_import() => (
                 "timestamp",

@@ -229,6 +229,7 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     };
     fake.apply(id, &create);
     fake.send_in(id, &alice, None, "two");

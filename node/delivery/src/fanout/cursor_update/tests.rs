@@ -42,6 +42,7 @@ impl TestGroup {
                 passive: false,
                 custom: None,
                 channel: false,
+                origin: None,
             },
         );
         for number in 0..MESSAGE_COUNT {

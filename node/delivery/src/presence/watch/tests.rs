@@ -179,6 +179,7 @@ async fn watch_is_refused_after_the_contact_is_removed() {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     };
     fixture.fake.apply(id, &create);
     fixture.set(&["bob", "carol"]);
@@ -282,6 +283,7 @@ fn create_group(fake: &FakeCluster, name: &str, owner: &str, members: BTreeSet<U
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
 }

@@ -229,6 +229,7 @@ async fn message_without_other_members_is_read_at_once() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     let mut conn = JsonClient::connect(&context, &alice).await;
@@ -534,6 +535,7 @@ async fn group_status_includes_delivered_count() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     let mut sender = JsonClient::connect(&context, &alice).await;
@@ -722,6 +724,7 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     fake.send_in(id, &alice, None, "before");
@@ -848,6 +851,7 @@ async fn status_advances_when_slowest_member_leaves() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     for text in ["m1", "m2", "m3"] {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_config::{ClusterConfig, Settings};
+use cluster_config::{ClusterConfig, FeatureLevel, RaisedLevel, Settings};
 use raft::NodeId;
 
 use super::{ClusterView, LeaderSlots, NodeStatus};
@@ -19,6 +19,7 @@ impl ClusterView {
     pub fn for_test_placed_on(replica: NodeId) -> Self {
         let mut config = bootstrapped().expect("a config");
         config.shards.values_mut().for_each(|shard| shard.replicas = vec![replica]);
+        config.raised = Some(RaisedLevel { level: FeatureLevel::MAX, release: String::new() });
         TestStatus::view(Arc::new(config), Settings::default, LeaderSlots::all)
     }
 

@@ -109,6 +109,7 @@ async fn non_members_and_removed_members_cannot_read() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     fake.send_in(id, &alice, None, "hello");
@@ -139,6 +140,7 @@ async fn new_member_sees_only_messages_since_joining() {
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     fake.send_in(id, &alice, None, "before");

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use chat::{
     Asset, AssetId, Blocks, ConversationHead, ConversationId, ConversationListEntry, Departure,
-    Device, DeviceId, GrantEpoch, Member, NameClaim, PushId, PushRegistration, Seq, StorageUsage,
-    Timestamp, UserId,
+    Device, DeviceId, GrantEpoch, GroupOrigin, Member, NameClaim, PushAddress, PushClaim, PushId,
+    PushRegistration, Seq, StorageUsage, Timestamp, UserId,
 };
 use proto::Problem;
 use proto::row::{Account, Settings};
@@ -91,5 +91,8 @@ row_queries! {
     ReadStorage => storage(user: borrowed UserId) -> StorageUsage;
     ReadPushRegistrations => push_registrations(user: borrowed UserId)
         -> BTreeMap<PushId, PushRegistration>;
+    HasPushRegistration => has_push_registration(user: borrowed UserId, push: copied PushId) -> bool;
+    ReadPushClaim => push_claim(address: copied PushAddress) -> Option<PushClaim>;
+    ReadGroupOrigin => group_origin(group: borrowed UserId) -> Option<GroupOrigin>;
     ReadAsset => asset(id: copied AssetId) -> Option<Asset>;
 }

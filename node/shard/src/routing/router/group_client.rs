@@ -9,11 +9,12 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use raft::{Group, GroupId, NodeId, ProposeError, Raft, ReadError};
+use runtime::cost::Budget;
 use tokio::time::Instant;
 
 use super::RouteError;
+use super::apply_cost::{self, ProposeFuture};
 use super::leader_cache::LeaderCache;
 use super::order::{LeaderTerm, OrderTicket, poll_until};
 use crate::routing::peers::PeerClient;
@@ -37,7 +38,6 @@ struct Submission {
     command: Bytes,
 }
 
-type ProposeFuture = BoxFuture<'static, Result<Bytes, ProposeError>>;
 /// The leader to which a command was submitted, and its response.
 type Attempt = (LeaderTerm, ProposeFuture);
 
@@ -61,6 +61,10 @@ impl Submission {
             }
             (Some(leader), _) => peers.forward_in_term(leader.0, group, term, command),
             (None, _) => Box::pin(async { Err(ProposeError::NotLeader { leader: None }) }),
+        };
+        let future = match &self.client.budget {
+            Some(budget) => apply_cost::charge(Arc::clone(budget), future),
+            None => future,
         };
         Some(((group, leader, term), future))
     }
@@ -120,6 +124,8 @@ pub(crate) struct GroupClient {
     node: NodeId,
     peers: PeerClient,
     destination: Destination,
+    /// Pays for applying a shard's command.
+    budget: Option<Arc<Budget>>,
 }
 
 enum Destination {
@@ -156,7 +162,7 @@ impl GroupClient {
         group: GroupId,
     ) -> Option<Self> {
         let destination = Destination::Replica(raft.group(group)?);
-        Some(Self { node, peers: peers.clone(), destination })
+        Some(Self { node, peers: peers.clone(), destination, budget: None })
     }
 
     /// Creates a client for the shard `group`, which need not run on this node.
@@ -166,7 +172,17 @@ impl GroupClient {
         leaders: &LeaderCache,
         group: GroupId,
     ) -> Self {
-        Self { node, peers: peers.clone(), destination: Destination::Shard(group, leaders.clone()) }
+        Self {
+            node,
+            peers: peers.clone(),
+            destination: Destination::Shard(group, leaders.clone()),
+            budget: None,
+        }
+    }
+
+    /// Charges `budget` for applying the command.
+    pub(super) fn paid_by(self, budget: Option<Arc<Budget>>) -> Self {
+        Self { budget, ..self }
     }
 
     fn view(&self) -> LeaderView<'_> {

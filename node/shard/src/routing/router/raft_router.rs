@@ -13,6 +13,7 @@ use chat::{Command, ConversationId, Outcome};
 use futures::future::{BoxFuture, join_all};
 use proto::CommandResponse;
 use raft::{GroupId, NodeId, Raft};
+use runtime::cost;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::group_client::{GroupClient, ROUTE_TIMEOUT, UNAVAILABLE};
@@ -65,6 +66,7 @@ impl RaftRouter {
         deadline: Instant,
     ) -> (GroupId, SubmitFuture) {
         let client = GroupClient::for_shard(self.node, &self.peers, &self.leaders, group);
+        let client = client.paid_by(cost::current_budget());
         (group, Box::pin(client.submit(Arc::clone(ticket), command.clone(), deadline)))
     }
 
@@ -122,7 +124,7 @@ impl RaftRouter {
     async fn propose_receipts(
         self,
         receipts: Vec<(ConversationId, Command)>,
-    ) -> Vec<Result<Outcome, RouteError>> {
+    ) -> Vec<Result<(Outcome, Duration), RouteError>> {
         let responses = async {
             let slot = receipts.first().map_or(0, |(id, _)| id.slot());
             let deadline = Instant::now() + ROUTE_TIMEOUT;
@@ -140,16 +142,16 @@ impl RaftRouter {
             Err(error) => return vec![Err(error); receipts.len()],
         };
         let mut moved = Vec::new();
-        for ((id, command), response) in receipts.iter().zip(&responses) {
+        for ((id, command), (response, _)) in receipts.iter().zip(&responses) {
             if *response == CommandResponse::Moved {
                 moved
                     .push(self.submit(id.slot(), proto::encode_conversation_command(*id, command)));
             }
         }
         let mut moved = join_all(moved).await.into_iter();
-        let result = |response| match response {
-            CommandResponse::Outcome(outcome) => Some(Ok(outcome)),
-            CommandResponse::Moved => moved.next(),
+        let result = |(response, cost)| match response {
+            CommandResponse::Outcome(outcome) => Some(Ok((outcome, cost))),
+            CommandResponse::Moved => Some(moved.next()?.map(|outcome| (outcome, cost))),
         };
         responses.into_iter().filter_map(result).collect()
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use chat::{Command, ConversationId, DeviceId, Outcome, Seq, UserId};
 use parking_lot::Mutex;
+use runtime::cost::{self, Budget};
 use runtime::stats;
 use tokio::sync::oneshot;
 
@@ -44,7 +45,25 @@ type ReceiptKey = (DeviceId, ReceiptKind, UserId);
 struct Waiting {
     conversation: ConversationId,
     command: Command,
+    proposer: Proposer,
+}
+
+/// The device whose receipts have merged into one.
+struct Proposer {
+    budget: Option<Arc<Budget>>,
     replies: Vec<oneshot::Sender<Result<Outcome, RouteError>>>,
+}
+
+impl Proposer {
+    fn complete(self, result: Result<(Outcome, Duration), RouteError>) {
+        if let Some(budget) = self.budget
+            && let Ok((_, cost)) = &result
+        {
+            budget.charge_cpu(*cost);
+        }
+        let result = result.map(|(outcome, _)| outcome);
+        self.replies.into_iter().for_each(|reply| drop(reply.send(result.clone())));
+    }
 }
 
 /// The receipts that wait to be proposed. Each connection has a limit on its own.
@@ -62,7 +81,7 @@ pub(super) fn submit(router: &Router, receipt: Receipt) -> OutcomeFuture {
     let (reply, replied) = oneshot::channel();
     stats::RECEIPTS.increment(1);
     let mut queue = router.receipts.lock();
-    queue.add(receipt).replies.push(reply);
+    queue.add(receipt).proposer.replies.push(reply);
     if !std::mem::replace(&mut queue.is_scheduled, true) {
         tokio::spawn(propose_until_idle(router.clone()));
     }
@@ -74,14 +93,14 @@ async fn propose_until_idle(router: Router) {
         for mut of_shard in router.group_by_shard(waiting, |it| it.conversation.slot()) {
             while !of_shard.is_empty() {
                 let part = of_shard.drain(..of_shard.len().min(RECEIPTS_PER_COMMAND));
-                let (receipts, replies): (Vec<_>, Vec<_>) =
-                    part.map(|it| ((it.conversation, it.command), it.replies)).unzip();
+                let (receipts, proposers): (Vec<_>, Vec<_>) =
+                    part.map(|it| ((it.conversation, it.command), it.proposer)).unzip();
                 stats::RECEIPT_COMMANDS.increment(1);
                 let results = router.backend.submit_receipts(receipts);
                 // A shard without a leader must not hold up the others.
                 tokio::spawn(async move {
-                    for (result, replies) in results.await.into_iter().zip(replies) {
-                        replies.into_iter().for_each(|reply| drop(reply.send(result.clone())));
+                    for (result, proposer) in results.await.into_iter().zip(proposers) {
+                        proposer.complete(result);
                     }
                 });
             }
@@ -107,7 +126,8 @@ impl ReceiptQueue {
             return &mut self.waiting[index];
         }
         self.mergeable.extend(key.map(|key| (key, self.waiting.len())));
-        self.waiting.push_mut(Waiting { conversation, command, replies: Vec::new() })
+        let proposer = Proposer { budget: cost::current_budget(), replies: Vec::new() };
+        self.waiting.push_mut(Waiting { conversation, command, proposer })
     }
 }
 
@@ -160,6 +180,8 @@ mod tests {
     use super::*;
     use crate::testing::user;
 
+    const COST: Duration = Duration::from_millis(1);
+
     /// Two shards of equal width. Records each command, and refuses seqs above 100.
     #[derive(Default)]
     struct Recorder(Mutex<Vec<Vec<Command>>>);
@@ -172,9 +194,9 @@ mod tests {
         fn submit_receipts(&self, receipts: Vec<(ConversationId, Command)>) -> ReceiptResults {
             let result = |(_, command): &(_, Command)| match command {
                 Command::Confirm { seq, .. } if seq.0 > 100 => {
-                    Ok(Outcome::Refused(Refusal::BeyondEnd { last: Seq(100) }))
+                    Ok((Outcome::Refused(Refusal::BeyondEnd { last: Seq(100) }), COST))
                 }
-                _ => Ok(Outcome::Accepted(Default::default())),
+                _ => Ok((Outcome::Accepted(Default::default()), COST)),
             };
             let results = receipts.iter().map(result).collect();
             self.0.lock().push(receipts.into_iter().map(|(_, command)| command).collect());
@@ -225,6 +247,20 @@ mod tests {
         tokio::time::sleep(2 * INTERVAL).await;
         let by_shard = sizes(std::mem::take(&mut recorder.0.lock()));
         assert_eq!((by_shard.len(), by_shard.iter().sum()), (2, 100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_user_pays_for_their_part_of_a_shared_command() {
+        let (_, router) = setup();
+        let budgets = cost::Budgets::new(&Default::default());
+        let payers = ["alice", "bob"].map(|name| budgets.of(&cost::Payer::User(user(name))));
+        let submit = |payer: usize| {
+            let submitted =
+                async { router.submit_receipt(receipt(0, confirm(1, 999, false, &[]))).await };
+            cost::metered(Some(Arc::clone(&payers[payer])), submitted)
+        };
+        join_all([0, 1, 1].map(submit)).await;
+        assert_eq!(payers.map(|budget| budget.cpu_used()), [COST, 2 * COST]);
     }
 
     #[tokio::test(start_paused = true)]

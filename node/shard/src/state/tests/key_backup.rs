@@ -154,3 +154,22 @@ fn page_is_bounded_by_prefix_count_and_bytes() {
     assert_eq!(page("m/", Some("v/1"), 16), (0, None));
     assert_eq!(page("", None, 500), (24, Some(id("v/4"))));
 }
+
+#[test]
+fn update_with_another_key_reads_no_entry() {
+    let tables = Arc::new(crate::testing::CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    run_accepted(&mut shard, &[register("alice"), create(1, None), put(1, "a")]);
+    tables.take_counts();
+    assert_eq!(shard.run(&[put(2, "a")]), [CONFLICT]);
+    assert_eq!(tables.take_counts().0, 2, "the backup's state and the storage usage");
+}
+
+#[test]
+fn only_updates_that_change_an_entry_are_archived() {
+    let entries = [(id("a"), Some(vec![8; 10]))].into();
+    let overwrite = for_alice(KeyBackupCommand::Update { key_id: key(1), entries, quota: 0 });
+    let changes = entry(1, &[register("alice"), create(1, None), put(1, "a"), overwrite.clone()]);
+    let no_ops = entry(2, &[overwrite, put(2, "a"), update(1, &[("b", None)], 0)]);
+    assert_eq!(apply_costs::archive(&[changes.clone(), no_ops]), [changes, Bytes::new()]);
+}

@@ -473,6 +473,7 @@ fn each_receipt_of_a_command_is_checked_alone() {
     let response =
         replica.old.apply(vec![entry]).expect("storage does not fail").remove(0).remove(0);
     let responses = proto::decode_receipt_responses(response).expect("encoded");
+    let responses = Vec::from_iter(responses.into_iter().map(|(response, _)| response));
     let refused = |refusal| CommandResponse::Outcome(Outcome::Refused(refusal));
     let (outsider, beyond) =
         (chat::Refusal::NoSuchConversation, chat::Refusal::BeyondEnd { last: Seq(1) });

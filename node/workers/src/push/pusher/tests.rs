@@ -1,5 +1,6 @@
 //! Tests of the pusher: grace periods, bounds, idle cost and isolation of slow hosts.
 
+mod addresses;
 mod channels;
 mod remote_shard;
 
@@ -54,6 +55,7 @@ fn new_pusher(
 ) -> Pusher {
     Pusher::new(PusherDeps {
         hints: PushHints::default(),
+        budgets: Arc::new(Budgets::new(&Default::default())),
         cluster: ClusterView::for_test().with_settings(|| cluster_config::Settings {
             access_token_ttl: Duration::ZERO,
             refresh_token_ttl: SESSION_IDLE_TIMEOUT,
@@ -172,6 +174,7 @@ async fn retries_do_not_restart_another_registrations_grace_period() {
     fake.send_direct(&anna, "ben", "first");
     let context = Arc::clone(&pusher.context);
     let failed = PushJob {
+        badge: Default::default(),
         context,
         user: user("ben"),
         grace_elapsed: true,
@@ -377,6 +380,7 @@ async fn job_stops_at_its_time_limit_and_the_next_one_continues() {
     let run_job = async || {
         let (context, start) = (Arc::clone(&pusher.context), Instant::now());
         let run_job = PushJob {
+            badge: Default::default(),
             context,
             user: user("ben"),
             grace_elapsed: true,
@@ -409,6 +413,7 @@ async fn conversations_are_read_once_for_all_registrations() {
     fake.send_direct(&ben, "anna", "hello");
     let before = fake.tables.heads_read.load(Ordering::Relaxed);
     PushJob {
+        badge: Default::default(),
         context,
         user: ben.user,
         grace_elapsed: true,
@@ -429,6 +434,7 @@ async fn a_registration_ends_when_its_session_lapses() {
     fake.clock.advance(u64::try_from(SESSION_IDLE_TIMEOUT.as_millis()).expect("small") + 1);
     fake.send_direct(&fake.create_user("anna", 1), "ben", "hello");
     PushJob {
+        badge: Default::default(),
         context,
         user: user("ben"),
         grace_elapsed: true,
@@ -493,4 +499,19 @@ async fn receipt_that_is_committed_just_before_its_user_leaves_prevents_the_push
     let running = new_pusher(&fake, &state, &servers).run(CancellationToken::new());
     timeout(Duration::from_secs(120), running).await.expect_err("it runs until it is stopped");
     assert_eq!(*servers.0.lock(), ["https://quick.example/carl"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_of_a_user_wait_for_their_debt_and_delay_nobody_else() {
+    let (fake, state) = fake_delivery_node();
+    let servers = Arc::new(FakeServers::default());
+    let pusher = new_pusher(&fake, &state, &servers);
+    for name in add_users(&fake, 2) {
+        send_with_hint(&fake, &pusher.hints, "anna", &name, "hello");
+    }
+    let budget = pusher.context.budgets.of(&runtime::cost::Payer::Jobs(user("ben0")));
+    budget.charge_cpu(Duration::from_secs(20));
+    time_until_push(pusher, &servers, "/ben0").await;
+    assert!(!budget.is_in_debt());
+    assert_eq!(*servers.0.lock(), ["https://quick.example/ben1", "https://quick.example/ben0"]);
 }

@@ -32,6 +32,7 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
         passive: false,
         custom: None,
         channel: false,
+        origin: None,
     };
     fake.apply(id, &create);
     for number in 0..count {
@@ -232,6 +233,7 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
             passive: false,
             custom: None,
             channel: false,
+            origin: None,
         },
     );
     (0..=EXPIRE_MAX).for_each(|number| _ = fake.send_in(id, &carol, None, &format!("m{number}")));
@@ -260,4 +262,34 @@ async fn deleted_channel_is_found_by_the_scan_until_its_members_are_purged() {
     assert_eq!(*fake.command_count.lock() - before, 2, "1,000 members and the other two");
     assert!(!is_indexed() && !is_listed());
     assert!(fake.channel_member_rows(id, None, 1).expect("memory").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_direct_conversation_loses_the_handshake_of_a_blocked_and_deleted_sender() {
+    let fake = FakeCluster::new();
+    let anna = fake.create_user("anna", 1).user;
+    let eve = fake.create_user("eve", 2);
+    let carl = fake.create_user("carl", 3).user;
+    let id = ConversationId::direct(&anna, &eve.user);
+    let seq = fake.rekey(id, &eve, Some(anna.clone()), 0);
+    let commands = [
+        Command::SetRetention { by: eve.user.clone(), retention: Some(Retention(86_400)) },
+        Command::SetBlock { by: anna.clone(), user: eve.user.clone(), blocked: true },
+        Command::Cleanup(chat::CleanupCommand::CloseDirect { user: eve.user }),
+        Command::Cleanup(chat::CleanupCommand::DeleteDirect),
+    ];
+    for command in &commands {
+        assert!(matches!(fake.apply(id, command), chat::Outcome::Accepted(_)), "{command:?}");
+    }
+    assert_eq!(fake.group_info(id).expect("in memory"), None);
+    assert!(fake.list_entries(&anna).expect("in memory").is_empty());
+    let read = |user| shard::read::history::visible_history(&fake, user, id);
+    assert!(read(&anna).is_err());
+    assert!(matches!(read(&carl), Ok(None)), "others do not learn that it existed");
+
+    fake.clock.advance(1000);
+    RetentionChecker::new(fake.shards()).check(id, fake.clock.now(), None).await;
+    let stored = fake.messages(id, shard::read::history::MessageRange::single(seq));
+    assert!(stored.expect("in memory")[0].body.encrypted.is_none());
+    fake.conversation(id).expect("in memory").expect("the head stays").assert_invariants();
 }

@@ -5,6 +5,7 @@ use std::future::{pending, ready};
 
 use cluster_config::{Addresses, AdmissionState, ClusterId, Command, NodeSpec, TokenKey, apply};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;

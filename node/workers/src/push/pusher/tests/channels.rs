@@ -36,6 +36,7 @@ pub(super) fn create_channel(fake: &FakeCluster, name: &str, members: &[String])
         passive: false,
         custom: None,
         channel: true,
+        origin: None,
     };
     apply(fake, id, &create);
     id

@@ -1,0 +1,83 @@
+//! The parts of a stored message that decide whether a change of it is accepted.
+//!
+//! A change is a few bytes, and its target may be hundreds of KiB. So a caller may prefetch only the
+//! parts that [`missing_target_part`](crate::missing_target_part) asks for (decision 0088).
+
+use std::collections::BTreeSet;
+
+use crate::limits::REACTIONS_MAX;
+use crate::{ChangeNumber, Message, MessagePatch, PrefetchedRows, Salt, UserId};
+
+/// What the checks need of a message. Only an erasure changes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageHeader {
+    pub(crate) sender: UserId,
+    pub(crate) is_system: bool,
+    /// Whether it is an MLS handshake, which is never deleted.
+    pub is_handshake: bool,
+    /// `None` once the content is erased.
+    pub(crate) salt: Option<Salt>,
+    /// The size of the body, as [`Body::byte_len`](crate::Body::byte_len) counts it.
+    pub body_bytes: usize,
+}
+
+impl From<&Message> for MessageHeader {
+    fn from(message: &Message) -> Self {
+        Self {
+            sender: message.sender.clone(),
+            is_system: message.body.system,
+            is_handshake: message.body.handshake().is_some(),
+            salt: message.erased.is_none().then_some(message.body.salt),
+            body_bytes: message.body.byte_len(),
+        }
+    }
+}
+
+/// What the checks need of a [`MessagePatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PatchSummary {
+    pub(crate) deleted: Option<ChangeNumber>,
+    pub(crate) edit_count: usize,
+    /// The users who have reacted, if there is no room for another.
+    pub only_reactors: Option<BTreeSet<UserId>>,
+}
+
+impl From<&MessagePatch> for PatchSummary {
+    fn from(patch: &MessagePatch) -> Self {
+        let is_full = patch.reactions.len() >= REACTIONS_MAX;
+        Self {
+            deleted: patch.deleted,
+            edit_count: patch.edits.len(),
+            only_reactors: is_full.then(|| patch.reactions.keys().cloned().collect()),
+        }
+    }
+}
+
+/// Names the field of [`PrefetchedRows`] that a change needs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetPart {
+    /// [`PrefetchedRows::target_header`].
+    Header,
+    /// [`PrefetchedRows::target_summary`].
+    Summary,
+    /// [`PrefetchedRows::target_patch`], for a reaction that will be accepted.
+    Patch,
+    /// [`PrefetchedRows::target`], for an edit or a deletion that will be accepted.
+    Whole,
+}
+
+impl PrefetchedRows {
+    pub(crate) fn header(&self) -> Result<MessageHeader, TargetPart> {
+        let derived = self.target.as_ref().map(|target| MessageHeader::from(&*target.message));
+        derived.or_else(|| self.target_header.clone()).ok_or(TargetPart::Header)
+    }
+
+    pub(crate) fn summary(&self) -> Result<PatchSummary, TargetPart> {
+        let derived = self.patch().map(PatchSummary::from);
+        derived.or_else(|| self.target_summary.clone()).ok_or(TargetPart::Summary)
+    }
+
+    pub(crate) fn patch(&self) -> Option<&MessagePatch> {
+        self.target.as_ref().map(|target| &target.patch).or(self.target_patch.as_ref())
+    }
+}

@@ -1,0 +1,50 @@
+//! Checks the numbers in a node's frame before the core or the store computes with them.
+
+use proto::frame::ServerFrame;
+use proto::frames::{self, sent};
+
+/// No conversation counts this far. Anything up to it can be incremented, and stored in SQLite.
+const COUNTER_MAX: u64 = 1 << 62;
+/// The same for the number of a message's edits, which has 32 bits.
+const EDIT_COUNTER_MAX: u32 = 1 << 16;
+
+/// Returns whether all counters in `frame` are possible. Only a faulty or hostile node sends others.
+pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
+    let highest = match frame {
+        ServerFrame::Deliver(deliver) => return deliver.messages.iter().all(is_valid_message),
+        ServerFrame::HistoryPage(page) if !page.messages.iter().all(is_valid_message) => {
+            return false;
+        }
+        ServerFrame::HistoryPage(page) => Some(page.last_seq.max(page.expired)),
+        ServerFrame::Sent(sent) => sent.result.as_ref().map(|result| match result {
+            sent::Result::Stored(stored) => stored.seq.max(stored.order),
+            sent::Result::Problem(_) => 0,
+        }),
+        ServerFrame::ChannelHeads(frame) => {
+            frame.heads.iter().map(|head| head.last_seq.max(head.last_change).max(head.read)).max()
+        }
+        ServerFrame::Changes(frame) => frame.changes.iter().map(|it| it.number.max(it.after)).max(),
+        ServerFrame::ChangesConfirmed(confirmed) => Some(confirmed.change),
+        ServerFrame::Confirmed(confirmed) => Some(confirmed.delivered.max(confirmed.read)),
+        ServerFrame::Status(status) => Some(status.delivered.max(status.read)),
+        ServerFrame::Welcome(_)
+        | ServerFrame::Problem(_)
+        | ServerFrame::Pong(_)
+        | ServerFrame::GoAway(_)
+        | ServerFrame::CaughtUp(_)
+        | ServerFrame::Changed(_)
+        | ServerFrame::Typing(_)
+        | ServerFrame::Presence(_)
+        | ServerFrame::Resume(_)
+        | ServerFrame::Left(_)
+        | ServerFrame::Nodes(_)
+        | ServerFrame::Partial(_)
+        | ServerFrame::NewGroup(_) => None,
+    };
+    highest.is_none_or(|highest| highest <= COUNTER_MAX)
+}
+
+fn is_valid_message(message: &frames::Message) -> bool {
+    message.seq <= COUNTER_MAX
+        && message.state.as_ref().is_none_or(|state| state.edits <= EDIT_COUNTER_MAX)
+}

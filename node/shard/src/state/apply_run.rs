@@ -1,0 +1,177 @@
+//! Steps through the commands of a batch, so that applying can pause between any two of them and go
+//! on on another thread. Nothing is visible before the whole batch is written.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chat::Timestamp;
+use proto::{Command, CommandResponse};
+use raft::{CommittedEntry, CommittedPayload, FatalError};
+use tokio::time::Instant;
+
+use super::NoOpRange;
+use super::executor::{CommandExecutor, decode_failure};
+use super::metering::MeteredResponse;
+use super::pending_batch::PendingBatch;
+
+/// The response to one command of the log.
+enum Response {
+    Single(MeteredResponse),
+    Receipts(Vec<MeteredResponse>),
+    /// For the command of a simulated release.
+    Empty,
+}
+
+/// An entry whose commands are being applied.
+pub(super) struct OpenEntry {
+    index: u64,
+    at: Timestamp,
+    wants_outcomes: bool,
+    commands: VecDeque<Bytes>,
+    /// The position of the next command, as [`NoOpRange`] counts.
+    position: u32,
+    responses: Vec<Response>,
+}
+
+impl OpenEntry {
+    /// An entry or a command that cannot be decoded is fatal. A node of this cluster proposed it, so
+    /// either its bytes are corrupt or this node is too old to follow the log, and guessing would
+    /// make the replica diverge.
+    pub(super) fn decode(entry: CommittedEntry) -> Result<Self, FatalError> {
+        let CommittedEntry { position, payload, wants_outcomes, .. } = entry;
+        let is_skipped = planted::bug(planted::Bug::FollowerSkipsEntries)
+            && !wants_outcomes
+            && position.index.is_multiple_of(61);
+        let mut decoded = match payload {
+            CommittedPayload::Commands(bytes) if !is_skipped => {
+                proto::decode_entry(bytes).map_err(decode_failure)?
+            }
+            _ => Default::default(),
+        };
+        if !wants_outcomes && planted::bug(planted::Bug::FollowerAppliesBackwards) {
+            decoded.commands.reverse();
+        }
+        Ok(Self {
+            index: position.index,
+            at: Timestamp(decoded.at_ms),
+            wants_outcomes,
+            responses: Vec::with_capacity(if wants_outcomes { decoded.commands.len() } else { 0 }),
+            commands: decoded.commands.into(),
+            position: 0,
+        })
+    }
+}
+
+/// A batch that is being applied.
+pub(super) struct ApplyRun {
+    /// The entries that have not been opened.
+    pub(super) entries: std::vec::IntoIter<CommittedEntry>,
+    /// The entry within which the run has paused.
+    pub(super) paused: Option<OpenEntry>,
+    pub(super) pending: PendingBatch,
+    /// Whether a proposer waits for any entry, and so is to be charged.
+    pub(super) has_proposer: bool,
+    pub(super) cpu_time: Duration,
+    /// The time that the commands took, and when the last one ended.
+    elapsed: Duration,
+    now: Instant,
+    responses: Vec<Vec<Response>>,
+}
+
+impl ApplyRun {
+    pub(super) fn new(entries: Vec<CommittedEntry>) -> Self {
+        Self {
+            has_proposer: entries.iter().any(|entry| entry.wants_outcomes),
+            responses: Vec::with_capacity(entries.len()),
+            entries: entries.into_iter(),
+            paused: None,
+            pending: PendingBatch::default(),
+            cpu_time: Duration::ZERO,
+            elapsed: Duration::ZERO,
+            now: Instant::now(),
+        }
+    }
+
+    /// Applies the rest of `entry`. With a `time_slice`, it pauses once the run has taken so long,
+    /// and before a command that may take long by itself.
+    pub(super) fn apply_entry(
+        &mut self,
+        executor: &mut CommandExecutor,
+        mut entry: OpenEntry,
+        time_slice: Option<Duration>,
+    ) -> Result<(), FatalError> {
+        self.now = Instant::now();
+        while let Some(bytes) = entry.commands.pop_front() {
+            if runtime::upgrade::is_simulated_command(&bytes) {
+                entry.responses.extend(entry.wants_outcomes.then_some(Response::Empty));
+                continue;
+            }
+            let command = proto::decode_command(&bytes).map_err(decode_failure)?;
+            if time_slice
+                .is_some_and(|slice| self.elapsed >= slice || executor.may_be_slow(&command))
+            {
+                entry.commands.push_front(bytes);
+                self.paused = Some(entry);
+                return Ok(());
+            }
+            let response = if let Command::Receipts(receipts) = command {
+                let mut responses = Vec::with_capacity(receipts.len());
+                for (id, command) in receipts {
+                    let receipt = Command::Conversation { id, command };
+                    responses.push(self.apply_command(executor, &mut entry, receipt)?);
+                }
+                Response::Receipts(responses)
+            } else {
+                // A command writes about its own bytes.
+                self.pending.charged_bytes += bytes.len();
+                Response::Single(self.apply_command(executor, &mut entry, command)?)
+            };
+            entry.responses.extend(entry.wants_outcomes.then_some(response));
+        }
+        executor.append_feed_row(entry.at, &mut self.pending);
+        self.pending.event_indexes.resize(self.pending.events.len(), entry.index);
+        self.responses.push(entry.responses);
+        Ok(())
+    }
+
+    fn apply_command(
+        &mut self,
+        executor: &mut CommandExecutor,
+        entry: &mut OpenEntry,
+        command: Command,
+    ) -> Result<MeteredResponse, FatalError> {
+        let pending = &mut self.pending;
+        let response = executor.apply_command(entry.at, command, pending)?;
+        let positions = entry.position..entry.position + 1;
+        entry.position = positions.end;
+        if std::mem::take(&mut pending.is_no_op) || response == CommandResponse::Moved {
+            match pending.no_ops.last_mut() {
+                Some(last)
+                    if last.index == entry.index && last.positions.end == positions.start =>
+                {
+                    last.positions.end = positions.end;
+                }
+                _ => pending.no_ops.push(NoOpRange { index: entry.index, positions }),
+            }
+        }
+        let started_at = std::mem::replace(&mut self.now, Instant::now());
+        let elapsed = self.now - started_at;
+        self.elapsed += elapsed;
+        let bytes = executor.tables.take_bytes_read() + std::mem::take(&mut pending.charged_bytes);
+        Ok(MeteredResponse { response, elapsed, bytes })
+    }
+
+    /// Returns the responses of each entry, with their costs.
+    pub(super) fn encode_responses(&self) -> Vec<Vec<Bytes>> {
+        let cpu_share = self.cpu_time.div_duration_f64(self.elapsed.max(Duration::from_nanos(1)));
+        let encode = |response: &Response| match response {
+            Response::Single(response) => response.encode(cpu_share),
+            Response::Receipts(parts) => proto::encode_receipt_responses(
+                parts.iter().map(|part| part.encode(cpu_share)).collect(),
+            ),
+            Response::Empty => Bytes::new(),
+        };
+        self.responses.iter().map(|entry| entry.iter().map(encode).collect()).collect()
+    }
+}

@@ -1,0 +1,84 @@
+//! Works out what each command of a batch cost, for its response (decision 0088).
+//!
+//! The cost has two parts. The batch's CPU time is measured, and divided by how long each command
+//! took: reading the CPU clock for each would cost two system calls. The bytes that a command reads
+//! and writes have a price, because the disk, compression and compaction do not show on that clock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::CommandResponse;
+use store::StoreError;
+use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
+
+/// The price of a byte. The default of `limits.cpu_ms` buys about 60 MB a second.
+pub(super) const NANOSECONDS_PER_BYTE: u64 = 4;
+
+/// The response to a command or to one receipt, and what it used.
+pub(super) struct MeteredResponse {
+    pub(super) response: CommandResponse,
+    pub(super) elapsed: Duration,
+    pub(super) bytes: usize,
+}
+
+impl MeteredResponse {
+    /// `cpu_share` is the batch's CPU time divided by the time that its commands took.
+    pub(super) fn encode(&self, cpu_share: f64) -> Bytes {
+        let CommandResponse::Outcome(outcome) = &self.response else {
+            return proto::encode_moved();
+        };
+        let price = Duration::from_nanos(self.bytes as u64 * NANOSECONDS_PER_BYTE);
+        proto::encode_outcome_with_cost(outcome, self.elapsed.mul_f64(cpu_share) + price)
+    }
+}
+
+/// Tables that count the bytes that point reads and scans return.
+pub(super) struct MeteredTables {
+    inner: Arc<dyn Tables>,
+    bytes_read: AtomicUsize,
+}
+
+impl MeteredTables {
+    pub(super) fn new(inner: Arc<dyn Tables>) -> Self {
+        Self { inner, bytes_read: AtomicUsize::new(0) }
+    }
+
+    /// Returns the bytes read since the last call.
+    pub(super) fn take_bytes_read(&self) -> usize {
+        self.bytes_read.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Tables for MeteredTables {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let value = self.inner.get(key)?;
+        self.bytes_read.fetch_add(value.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
+        Ok(value)
+    }
+
+    fn scan(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        rows_max: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        let rows = self.inner.scan(range, direction, rows_max)?;
+        let bytes = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.bytes_read.fetch_add(bytes, Ordering::Relaxed);
+        Ok(rows)
+    }
+
+    fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        self.inner.write(batch)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.inner.flush()
+    }
+
+    fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
+        self.inner.view(range)
+    }
+}

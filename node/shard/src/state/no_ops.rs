@@ -1,0 +1,97 @@
+//! Remembers which commands of the log changed nothing, so that the log archive can leave them out.
+//!
+//! No storage quota covers a refusal, a duplicate or a repetition. The record is in memory and
+//! bounded. A command that it lacks is archived, which costs only space.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use proto::{Command, DecodeError};
+use raft::GroupId;
+
+use super::ShardListener;
+
+/// Most ranges per shard, of 16 bytes each: one for every 64 bytes of the 4 MiB after which an
+/// archive segment is due.
+const RANGES_MAX: usize = 1 << 16;
+
+/// Consecutive commands of one log entry that changed no row.
+#[derive(Clone, Debug)]
+pub struct NoOpRange {
+    pub(super) index: u64,
+    /// Their positions in the entry, from 0. Each receipt counts as a command.
+    pub(super) positions: Range<u32>,
+}
+
+/// The recent commands without effect of this node's replicas. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct NoOps(Arc<Mutex<BTreeMap<GroupId, VecDeque<NoOpRange>>>>);
+
+impl NoOps {
+    /// Returns `payload`, the entry at `index` of `group`, without the commands that are known to
+    /// have had no effect, or `None` if no other is left. Applying it gives the same rows.
+    ///
+    /// # Errors
+    /// If `payload` is not a log entry.
+    pub fn strip(
+        &self,
+        group: GroupId,
+        index: u64,
+        payload: Bytes,
+    ) -> Result<Option<Bytes>, DecodeError> {
+        let no_ops = self.positions(group, index);
+        if no_ops.is_empty() {
+            return Ok(Some(payload));
+        }
+        let mut positions = 0..;
+        let mut keeps_next =
+            || positions.next().is_some_and(|at| no_ops.binary_search(&at).is_err());
+        let entry = proto::decode_entry(payload)?;
+        let mut kept = Vec::new();
+        for command in entry.commands {
+            if runtime::upgrade::is_simulated_command(&command) {
+                kept.push(command);
+            } else if let Command::Receipts(mut receipts) = proto::decode_command(&command)? {
+                receipts.retain(|_| keeps_next());
+                kept.extend((!receipts.is_empty()).then(|| proto::encode_receipts(&receipts)));
+            } else if keeps_next() {
+                kept.push(command);
+            }
+        }
+        Ok((!kept.is_empty()).then(|| proto::encode_entry(entry.at_ms, &kept)))
+    }
+
+    /// Returns the positions of an entry's commands without effect, in ascending order.
+    fn positions(&self, group: GroupId, index: u64) -> Vec<u32> {
+        let groups = self.0.lock();
+        let Some(ranges) = groups.get(&group) else { return Vec::new() };
+        let first = ranges.partition_point(|range| range.index < index);
+        let of_entry = ranges.range(first..).take_while(|range| range.index == index);
+        of_entry.flat_map(|range| range.positions.clone()).collect()
+    }
+}
+
+impl ShardListener for NoOps {
+    fn on_no_ops(&self, group: GroupId, new: &[NoOpRange]) {
+        let mut groups = self.0.lock();
+        let ranges = groups.entry(group).or_default();
+        for range in new {
+            if ranges.len() == RANGES_MAX {
+                ranges.pop_front();
+            }
+            ranges.push_back(range.clone());
+        }
+    }
+
+    fn on_started(&self, group: GroupId, _slots: Range<u16>, _index: u64) {
+        // After a repair, an index may belong to another entry.
+        self.0.lock().remove(&group);
+    }
+
+    fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
+        self.0.lock().remove(&group);
+    }
+}

@@ -1,0 +1,202 @@
+//! Prefetches as little of a changed message as `chat` needs, and caches what decides a refusal.
+//!
+//! A header is not a row of its own, so a miss reads the message. That happens once after a restart
+//! or an eviction, and the proposer pays for it.
+
+use std::sync::Arc;
+
+use chat::{
+    ChangeMessage, CleanupCommand, Command, Conversation, ConversationId, Message, MessageHeader,
+    MessagePatch, MessageWithPatch, PatchSummary, PrefetchedRows, Seq, TargetPart, WriteSet,
+};
+use raft::FatalError;
+use store::tables::Tables;
+
+use super::cache::{CacheWeight, RowCache};
+use super::pending_batch::PendingBatch;
+use super::prefetch::{read_message, read_patch};
+
+/// The capacity of each of a shard's two caches, at about 150 bytes a row. An account on the default
+/// quota cannot store so many of the largest messages.
+const CACHED_ROWS_MAX: usize = 8192;
+/// Smaller rows are not cached: they are cheap to read again, and would evict the large ones.
+const LARGE_BYTES_MIN: usize = 4 << 10;
+
+impl CacheWeight for MessageHeader {
+    fn row_count(&self) -> usize {
+        1
+    }
+}
+
+impl CacheWeight for PatchSummary {
+    fn row_count(&self) -> usize {
+        1 + self.only_reactors.as_ref().map_or(0, |users| users.len())
+    }
+}
+
+/// Reads the two rows of an existing message.
+struct TargetReader<'a> {
+    tables: &'a dyn Tables,
+    pending: &'a PendingBatch,
+    id: ConversationId,
+    seq: Seq,
+    message: Option<Arc<Message>>,
+}
+
+impl TargetReader<'_> {
+    fn message(&mut self) -> Result<Arc<Message>, FatalError> {
+        let message = match self.message.take() {
+            Some(message) => message,
+            None => read_message(self.tables, self.pending, self.id, self.seq)?,
+        };
+        Ok(Arc::clone(self.message.insert(message)))
+    }
+
+    fn patch(&self) -> Result<MessagePatch, FatalError> {
+        read_patch(self.tables, self.pending, self.id, self.seq)
+    }
+
+    fn read_whole(&mut self, rows: &mut PrefetchedRows) -> Result<(), FatalError> {
+        let patch = rows.target_patch.take().map_or_else(|| self.patch(), Ok)?;
+        rows.target = Some(MessageWithPatch { message: self.message()?, patch });
+        Ok(())
+    }
+}
+
+/// Where a command's rows are read from.
+#[derive(Clone, Copy)]
+pub(super) struct RowSource<'a> {
+    pub(super) tables: &'a dyn Tables,
+    pub(super) pending: &'a PendingBatch,
+    pub(super) id: ConversationId,
+}
+
+/// The headers of large messages, and the summaries of large patches.
+pub(super) struct TargetCache {
+    headers: RowCache<(ConversationId, Seq), MessageHeader>,
+    summaries: RowCache<(ConversationId, Seq), PatchSummary>,
+}
+
+impl TargetCache {
+    pub(super) fn new() -> Self {
+        Self { headers: RowCache::new(CACHED_ROWS_MAX), summaries: RowCache::new(CACHED_ROWS_MAX) }
+    }
+
+    /// Adds to `rows`, which has everything else, what `command` needs of the message that it changes.
+    pub(super) fn prefetch(
+        &mut self,
+        source: RowSource<'_>,
+        state: &mut Conversation,
+        command: &Command,
+        rows: &mut PrefetchedRows,
+    ) -> Result<(), FatalError> {
+        let RowSource { tables, pending, id } = source;
+        let reader = |seq| TargetReader { tables, pending, id, seq, message: None };
+        match command {
+            Command::Change(change) => self.for_change(reader(change.seq), state, change, rows),
+            Command::Cleanup(cleanup) => match cleanup.target() {
+                Some(seq) if (Seq(1)..=state.head.last_seq).contains(&seq) => {
+                    self.for_cleanup(reader(seq), cleanup, rows)
+                }
+                _ => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    fn for_change(
+        &mut self,
+        mut reader: TargetReader<'_>,
+        state: &mut Conversation,
+        change: &ChangeMessage,
+        rows: &mut PrefetchedRows,
+    ) -> Result<(), FatalError> {
+        rows.target_summary = self.summaries.get(&(reader.id, reader.seq)).cloned();
+        while let Some(part) = chat::missing_target_part(state, change, rows) {
+            match part {
+                TargetPart::Header => rows.target_header = Some(self.header(&mut reader)?),
+                TargetPart::Summary | TargetPart::Patch => {
+                    let patch = rows.target_patch.insert(reader.patch()?);
+                    self.set_patch(reader.id, reader.seq, patch);
+                }
+                TargetPart::Whole => reader.read_whole(rows)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn for_cleanup(
+        &mut self,
+        mut reader: TargetReader<'_>,
+        command: &CleanupCommand,
+        rows: &mut PrefetchedRows,
+    ) -> Result<(), FatalError> {
+        rows.target_patch = Some(reader.patch()?);
+        if matches!(command, CleanupCommand::DeleteMessage { .. }) {
+            let header = rows.target_header.insert(self.header(&mut reader)?);
+            if !header.is_handshake {
+                reader.read_whole(rows)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the size in bytes of the body of message `seq`, which must exist.
+    pub(super) fn body_bytes(
+        &mut self,
+        source: RowSource<'_>,
+        seq: Seq,
+    ) -> Result<usize, FatalError> {
+        let RowSource { tables, pending, id } = source;
+        let mut reader = TargetReader { tables, pending, id, seq, message: None };
+        Ok(self.header(&mut reader)?.body_bytes)
+    }
+
+    fn header(&mut self, reader: &mut TargetReader<'_>) -> Result<MessageHeader, FatalError> {
+        if let Some(header) = self.headers.get(&(reader.id, reader.seq)) {
+            return Ok(header.clone());
+        }
+        let message = reader.message()?;
+        self.add_message(&message);
+        Ok(MessageHeader::from(&*message))
+    }
+
+    fn add_message(&mut self, message: &Message) {
+        if message.body.byte_len() >= LARGE_BYTES_MIN {
+            self.headers.insert((message.conversation, message.seq), message.into());
+        }
+    }
+
+    fn set_patch(&mut self, id: ConversationId, seq: Seq, patch: &MessagePatch) {
+        match patch.byte_len() >= LARGE_BYTES_MIN {
+            true => self.summaries.insert((id, seq), patch.into()),
+            false => self.summaries.remove(&(id, seq)),
+        }
+    }
+
+    /// Follows what a command has written.
+    pub(super) fn update(&mut self, id: ConversationId, writes: &WriteSet) {
+        if let Some(message) = &writes.message {
+            self.add_message(message);
+        }
+        if let Some(written) = &writes.change
+            && let Some(seq) = written.change.kind.seq()
+            && let Some(patch) = &written.patch
+        {
+            self.set_patch(id, seq, patch);
+            if written.erased_message.is_some() {
+                self.headers.remove(&(id, seq));
+            }
+        }
+        for seq in writes.expired.iter().flat_map(|expired| &expired.removed_patches) {
+            self.headers.remove(&(id, *seq));
+            self.summaries.remove(&(id, *seq));
+        }
+    }
+
+    /// Evicts what exceeds the capacity. Called after each batch.
+    pub(super) fn trim(&mut self) {
+        self.headers.trim([].iter());
+        self.summaries.trim([].iter());
+    }
+}

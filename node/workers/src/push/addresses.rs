@@ -1,0 +1,277 @@
+//! Gives a device's push address to its latest registration among all users (decision 0089).
+//!
+//! Registrations are stored with their users, so the shard of the address's hash stores a *claim*
+//! that names the current one. Whoever takes the claim from another user first removes that user's
+//! registrations of the address, with their notifications and dead letters. Sending therefore never
+//! reads a claim. Among concurrent requests of one user, the user's shard decides which one stays.
+//!
+//! A slow sweep claims the addresses of registrations from before feature level 2, and releases the
+//! claims of registrations that have ended.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{
+    DeviceId, Outcome, PushAddress, PushClaim, PushCommand, PushId, PushTarget, Timestamp,
+    UserCommand, UserId,
+};
+use cluster_config::FeatureLevel;
+use percent_encoding::percent_decode_str;
+use proto::{Problem, ProblemCode};
+use ring::digest::{Context, SHA256};
+use runtime::clock::Clock;
+use shard::meta::cluster_view::ClusterView;
+use shard::problems;
+use shard::read::query::{LocalShard, QueryError, Shards};
+use shard::routing::proposals::{propose, propose_to_user, require_accepted};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
+use transport::outgoing::normalize_url;
+
+/// Attempts to take a claim that other registrations change concurrently.
+const CLAIM_ATTEMPTS_MAX: usize = 8;
+/// Time between two sweeps of a shard by one node.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// How often the node looks for a shard whose sweep is due or has failed. This reads no rows.
+const TICK_INTERVAL: Duration = Duration::from_secs(5);
+/// Slots that are searched for rows without yielding.
+const SLOTS_PER_STEP: u16 = 64;
+/// The claim of a younger registration is never released, since that may still be in flight.
+const CLAIM_AGE_MIN_MS: u64 = 3_600_000;
+
+/// Returns the address that all spellings of `target` share, or `None` for a webhook, whose URL may
+/// serve many users. The result is stored, so it must never change.
+fn device_address(target: &PushTarget) -> Option<PushAddress> {
+    let normalized: Vec<u8> = match target {
+        PushTarget::Webhook { .. } => return None,
+        PushTarget::WebPush { endpoint, .. } => {
+            percent_decode_str(&normalize_url(endpoint).ok()?).collect()
+        }
+        // An APNs token is hexadecimal, while an FCM token is case-sensitive.
+        PushTarget::Apns { token } => token.to_ascii_lowercase().into(),
+        PushTarget::Fcm { token } => token.clone().into(),
+    };
+    let mut hash = Context::new(&SHA256);
+    hash.update(format!("synod/push/{}/", target.kind()).as_bytes());
+    hash.update(&normalized);
+    Some(PushAddress(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")))
+}
+
+/// Creates push registrations, and maintains the claims on their addresses.
+pub struct PushAddresses {
+    /// Reads and writes any shard.
+    pub shards: Shards,
+    /// The cluster's feature level and leaders.
+    pub cluster: ClusterView,
+    /// Wall time.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// Where and when the sweep of one shard continues.
+struct SweepPosition {
+    slot: u16,
+    due: Instant,
+}
+
+impl PushAddresses {
+    /// Creates the registration `push`, unless it exists. From feature level 2 on, this ends any other
+    /// registration of the same device address.
+    ///
+    /// # Errors
+    /// The refusal of the user's shard, or a routing error if that shard, the address's or the former
+    /// user's is unavailable. The former registration may have ended even then, since the request
+    /// shows that the device has another user.
+    pub async fn register(
+        &self,
+        user: &UserId,
+        push: PushId,
+        device: DeviceId,
+        target: PushTarget,
+    ) -> Result<(), Problem> {
+        let address = device_address(&target).filter(|_| self.has_claims());
+        let command = UserCommand::Push { push, command: PushCommand::Add { device, target } };
+        command.check_size()?;
+        let mut claim = PushClaim { user: user.clone(), push, at: self.clock.now() };
+        if let Some(address) = address {
+            // The order of the requests decides, even if a clock is wrong.
+            if let Some(former) = self.current_claim(address).await? {
+                claim.at = claim.at.max(Timestamp(former.at.0.saturating_add(1)));
+                // The user's shard replaces only a registration with the same spelling.
+                if former.user == *user && former.push != push {
+                    self.remove_registration(user, former.push).await?;
+                }
+            }
+            self.keep_latest(address, &claim).await?;
+        }
+        require_accepted(&propose_to_user(self.shards.router(), user, &command).await?.outcome)?;
+        let Some(address) = address else { return Ok(()) };
+        // A concurrent request may have taken the claim while there was nothing to remove yet.
+        let checked = self.keep_latest(address, &claim).await;
+        checked.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))
+    }
+
+    fn has_claims(&self) -> bool {
+        self.cluster.level() >= FeatureLevel::SECOND
+    }
+
+    /// Of `candidate` and the holder of `address`, leaves the claim with the later one. The earlier
+    /// one's registration ends if it is another user's.
+    async fn keep_latest(
+        &self,
+        address: PushAddress,
+        candidate: &PushClaim,
+    ) -> Result<(), Problem> {
+        let rank = |claim: &PushClaim| (claim.at, claim.push);
+        for _ in 0..CLAIM_ATTEMPTS_MAX {
+            let holder = self.current_claim(address).await?;
+            let rival = holder.clone().filter(|holder| holder.user != candidate.user);
+            if holder.as_ref().is_some_and(|holder| rank(holder) >= rank(candidate)) {
+                if rival.is_some() {
+                    self.remove_registration(&candidate.user, candidate.push).await?;
+                }
+                return Ok(());
+            }
+            if let Some(rival) = &rival {
+                self.evict(address, rival).await?;
+            }
+            if self.replace_claim(address, holder, Some(candidate.clone())).await? {
+                // The rival's request may have finished since the first eviction.
+                if let Some(rival) = &rival {
+                    self.evict(address, rival).await?;
+                }
+                return Ok(());
+            }
+        }
+        let detail = "other requests are registering this push address; try again";
+        Err(Problem::new(ProblemCode::Unavailable, detail))
+    }
+
+    /// Removes the registrations of `address` by the user of `former`, unless they claimed it again.
+    async fn evict(&self, address: PushAddress, former: &PushClaim) -> Result<(), Problem> {
+        self.read_barrier(former.user.slot()).await?;
+        for push in self.registrations_of(&former.user, address).await? {
+            let holder = self.current_claim(address).await?;
+            if !holder.is_some_and(|holder| holder.user == former.user && holder != *former) {
+                self.remove_registration(&former.user, push).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn registrations_of(
+        &self,
+        user: &UserId,
+        address: PushAddress,
+    ) -> Result<Vec<PushId>, Problem> {
+        let mut registrations = self.shards.push_registrations(user).await?;
+        registrations.retain(|_, it| device_address(&it.target) == Some(address));
+        Ok(registrations.into_keys().collect())
+    }
+
+    async fn read_barrier(&self, slot: u16) -> Result<(), Problem> {
+        self.shards.router().read_barrier(slot).await.map_err(|error| problems::from_route(&error))
+    }
+
+    async fn current_claim(&self, address: PushAddress) -> Result<Option<PushClaim>, Problem> {
+        self.read_barrier(address.slot()).await?;
+        self.shards.push_claim(address).await
+    }
+
+    /// Returns `false` if the stored claim is not `expected`.
+    async fn replace_claim(
+        &self,
+        address: PushAddress,
+        expected: Option<PushClaim>,
+        claim: Option<PushClaim>,
+    ) -> Result<bool, Problem> {
+        let command = proto::Command::ReplacePushClaim { address, expected, claim }.encode();
+        let proposed = propose(self.shards.router(), address.slot(), command).await?;
+        Ok(matches!(proposed.outcome, Outcome::Accepted(_)))
+    }
+
+    async fn remove_registration(&self, user: &UserId, push: PushId) -> Result<(), Problem> {
+        let command = UserCommand::Push { push, command: PushCommand::Remove };
+        // Refused only if the registration has ended already.
+        propose_to_user(self.shards.router(), user, &command).await.map(drop)
+    }
+
+    /// Sweeps each shard when this node first leads it, and then every six hours. Never returns.
+    pub async fn run_sweep(self) {
+        let mut positions = BTreeMap::new();
+        loop {
+            sleep(TICK_INTERVAL).await;
+            for shard in self.shards.all_local() {
+                let first = shard.slots().start;
+                let now = Instant::now();
+                let position =
+                    positions.entry(first).or_insert(SweepPosition { slot: first, due: now });
+                if position.due > now || !self.has_claims() || !self.cluster.is_leader(first) {
+                    continue;
+                }
+                match self.sweep_shard(&shard, &mut position.slot).await {
+                    Ok(()) => *position = SweepPosition { slot: first, due: now + SWEEP_INTERVAL },
+                    Err(error) => {
+                        tracing::warn!(?error, "cannot sweep push addresses; will retry")
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sweeps the slots from `next` on, and advances it.
+    async fn sweep_shard(&self, shard: &LocalShard, next: &mut u16) -> Result<(), QueryError> {
+        self.read_barrier(shard.slots().start).await?;
+        while *next < shard.slots().end {
+            let end = shard.slots().end.min(*next + SLOTS_PER_STEP);
+            for slot in shard.occupied_slots(*next..end) {
+                *next = slot;
+                for user in shard.push_users(slot)? {
+                    self.claim_addresses_of(shard, &user).await?;
+                    yield_now().await;
+                }
+                for address in shard.push_addresses(slot)? {
+                    self.release_if_unused(address).await?;
+                    yield_now().await;
+                }
+            }
+            *next = end;
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn claim_addresses_of(
+        &self,
+        shard: &LocalShard,
+        user: &UserId,
+    ) -> Result<(), QueryError> {
+        for (push, registration) in shard.push_registrations(user)? {
+            let Some(address) = device_address(&registration.target) else { continue };
+            let candidate = PushClaim { user: user.clone(), push, at: registration.created_at };
+            let holder = self.shards.push_claim(address).await?;
+            if !holder.is_some_and(|holder| is_same_registration(&holder, &candidate)) {
+                self.keep_latest(address, &candidate).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn release_if_unused(&self, address: PushAddress) -> Result<(), Problem> {
+        let Some(claim) = self.shards.push_claim(address).await? else { return Ok(()) };
+        let age_ms = self.clock.now().0.saturating_sub(claim.at.0);
+        let registrations = || self.registrations_of(&claim.user, address);
+        if age_ms < CLAIM_AGE_MIN_MS || !registrations().await?.is_empty() {
+            return Ok(());
+        }
+        self.read_barrier(claim.user.slot()).await?;
+        if registrations().await?.is_empty() {
+            self.replace_claim(address, Some(claim), None).await?;
+        }
+        Ok(())
+    }
+}
+
+fn is_same_registration(one: &PushClaim, other: &PushClaim) -> bool {
+    one.user == other.user && one.push == other.push
+}
