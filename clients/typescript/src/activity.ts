@@ -7,6 +7,8 @@ const TYPING_TTL_MS = 6_000
 const PARTIAL_TTL_MS = 30_000
 /** Entries of each kind. Beyond it the oldest one expires early. */
 const ENTRIES_MAX = 1_000
+/** The most streamed answers that a timeline has. One sender can start any number. */
+const TIMELINE_PARTIALS_MAX = 8
 
 interface Typist { conversation: ConversationId; user: string }
 
@@ -51,7 +53,7 @@ export class Activity {
   }
 
   typing(id: ConversationId): string[] { return this.#typists.values().filter(({ conversation }) => conversation === id).map(({ user }) => user) }
-  partials(id: ConversationId): PartialMessage[] { return this.#partials.values().filter(({ conversation }) => conversation === id) }
+  partials(id: ConversationId): PartialMessage[] { return this.#partials.values().filter(({ conversation }) => conversation === id).slice(-TIMELINE_PARTIALS_MAX) }
 
   setTyping(conversation: ConversationId, user: string, typing: boolean): void {
     const key = `${conversation} ${user}`

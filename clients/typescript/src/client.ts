@@ -4,6 +4,7 @@
 import { createNetwork } from '#network'
 import { Activity } from './activity.js'
 import { keyBackup } from './backup/key-backup.js'
+import { CUSTOM_DEPTH_MAX } from './bounds.js'
 import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
@@ -34,9 +35,10 @@ import { conversationList, timeline, type ViewSource } from './timeline.js'
 import type {
   BanPage, BlockList,
   ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
-  Timeline, TimelineOptions, User, KeyBackup, SearchOptions, SearchResult, Verifications,
+  Timeline, TimelineOptions, User, Identity, KeyBackup, SearchOptions, SearchResult, Verifications,
   MessageReceipts, MessageUpdate, Thread, ThreadPage, ThreadPageOptions, UnreadTotal,
 } from './types.js'
+import { Verifier } from './verification/verifier.js'
 
 /** Names a stored message. A `Message` is one. */
 export interface MessageRef { conversation: ConversationId; seq: number }
@@ -57,6 +59,7 @@ export function createClient(options: ClientOptions): Promise<Client> { return C
 /** One user's chat. Calls reject with a `SynodError`, unless the storage itself fails. */
 export class Client {
   readonly #network: Network
+  readonly #verifier: Verifier
   readonly #store: Store
   readonly #rest: RestClient
   readonly #tabs: Tabs
@@ -84,6 +87,7 @@ export class Client {
   readonly blocks: Loadable<BlockList>
   readonly invitations: Invitations
   readonly keyBackup: KeyBackup
+  readonly identity: Identity
   /** Display names, avatars and the search for users. */
   readonly profiles: Profiles
   /** Downloads and plays attachments. */
@@ -135,6 +139,10 @@ export class Client {
       return { users: await this.#store.list('blocked'), loading: false }
     })
     this.invitations = new Invitations(this.#rest, this.#store, () => this.#syncList())
+    this.#verifier = new Verifier({
+      source: this.#source, store: this.#store.contacts, rest: this.#rest, requireUser: () => this.#requireUser(), onChanged: () => this.#tabs.outboxChanged(),
+    })
+    this.identity = this.#verifier.identity
     this.keyBackup = keyBackup({
       source: this.#source, store: this.#store.backup, rest: this.#rest, requireUser: () => this.#requireUser(),
       onChanged: () => this.#tabs.broadcast({ kind: 'changed', updates: [] }),
@@ -597,43 +605,52 @@ export class Client {
   }
 
   /**
-   * Returns the 60-digit safety number of this user and the peer, or in a group `member`. It is equal
-   * on both sides unless the conversation is intercepted. Undefined while either has no keys there.
+   * Fetches the identity of the peer, or in a group of `member`, and returns their 60-digit safety number
+   * with this user. If it is equal on both sides, each has the other's real identity key. Undefined if
+   * this device is not approved, or they have no approved device.
    */
   async safetyNumber(peer: Peer, member?: string): Promise<string | undefined> {
-    const id = this.conversationId(peer)
-    const user = peer.kind === 'direct' ? peer.name : member
-    return user === undefined ? undefined : this.#store.contacts.safetyNumber(id, this.#requireUser(), user)
+    const user = checkPeer(peer).kind === 'direct' ? peer.name : member
+    if (user === undefined) return undefined
+    checkName('member', user)
+    return this.#verifier.safetyNumber(user)
   }
 
   /**
-   * Remembers that the user compared `safetyNumber` with the peer, or in a group with `member`. From
-   * then on, a new device of that user pauses sending in every conversation that it joins, until
-   * this is called again. Rejects with `safety_number_changed` if the number is not the current one.
+   * Remembers that the user compared `safetyNumber` with the peer, or in a group with `member`. From then on,
+   * sending pauses in every conversation with them while either user has a device there that they have not
+   * approved. Rejects with `safety_number_changed` if the number is not the current one, with `device_not_approved`, or with `no_identity`.
    */
   async verify(peer: Peer, safetyNumber: string, member?: string): Promise<void> {
-    const [id, me] = [this.conversationId(peer), this.#requireUser()]
-    const user = peer.kind === 'direct' ? peer.name : member
-    if (user === undefined || user === me) throw invalid('member', 'must be another member')
+    const user = checkPeer(peer).kind === 'direct' ? peer.name : member
+    if (user === undefined || user === this.#requireUser()) throw invalid('member', 'must be another member')
+    checkName('member', user)
     if (typeof safetyNumber !== 'string') throw invalid('safetyNumber', 'must be a string')
-    await this.#store.contacts.verify(id, me, user, safetyNumber, Date.now())
-    this.#tabs.outboxChanged()
+    await this.#verifier.verify(user, safetyNumber)
   }
 
   /** Removes a user's verification, which resumes the conversations that it paused. */
   async unverify(userId: string): Promise<void> {
-    this.#requireUser()
+    const me = this.#requireUser()
     checkName('userId', userId)
-    await this.#store.contacts.unverify(userId, Date.now())
+    if (userId === me) throw invalid('userId', 'must be another user; approve or sign out a device of your own')
+    await this.#store.contacts.setVerification(me, userId, [], Date.now())
     this.#tabs.outboxChanged()
+  }
+
+  /** Clears those of a conversation's `unapprovedDevices` that have left it. Call it only when the user asks. */
+  async dismissWarnings(peer: Peer): Promise<void> {
+    await this.#store.contacts.dismissWarnings(this.#requireUser(), this.conversationId(peer))
+    this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
   /** Returns the verification state of each other member of an encrypted conversation. */
   verifications(peer: Peer): Loadable<Verifications> {
     const checked = checkPeer(peer)
-    return new LiveQuery<Verifications>(this.#source, { members: [], loading: true }, async () => {
+    return new LiveQuery<Verifications>(this.#source, { members: [], verified: false, loading: true }, async () => {
       const me = this.userId
-      return { members: me ? await this.#store.contacts.members(deriveConversationId(me, checked), me) : [], loading: false }
+      if (!me) return { members: [], verified: false, loading: false }
+      return { ...(await this.#store.contacts.verifications(deriveConversationId(me, checked))), loading: false }
     })
   }
 
@@ -803,7 +820,7 @@ export class Client {
         const { partial } = update
         const [row, latest] = await Promise.all([this.#store.conversation(partial.conversation), this.#store.latestMessages(partial.conversation, PARTIAL_LOOKBACK)])
         // Nothing authenticates a partial, so an encrypted conversation shows none.
-        if (this.#closing || row?.encrypted || latest.some(({ sender, messageId }) => sender === partial.sender && messageId === partial.messageId)) return
+        if (this.#closing || row?.encrypted || row?.encryptionRequested || latest.some(({ sender, messageId }) => sender === partial.sender && messageId === partial.messageId)) return
         this.#activity.setPartial(partial)
         this.#emit('partial', partial)
         return this.#changed()
@@ -860,5 +877,5 @@ function copyCustom(custom: CustomData | undefined): CustomData | undefined {
     if (error instanceof SynodError) throw error
     // It has a cycle or a BigInt.
   }
-  throw invalid('custom', 'must be a JSON object')
+  throw invalid('custom', `must be a JSON object of at most ${CUSTOM_DEPTH_MAX} levels`)
 }

@@ -2,7 +2,7 @@
 // frames; the protocol logic is in core.ts.
 
 import type { Network } from './network.js'
-import { decode, encode, type ClientFrame, type ServerFrame } from './wire.js'
+import { decode, encode, FRAME_BYTES_MAX, type ClientFrame, type ServerFrame } from './wire.js'
 
 export interface Connection {
   readonly transport: 'webtransport' | 'websocket'
@@ -27,8 +27,6 @@ const HEAD_START_MS = 400
  * the local network, where other nodes may be.
  */
 const NODE_HEAD_START_MS = 2_000
-/** A node refuses longer frames, and sends none. */
-const FRAME_BYTES_MAX = 1 << 20
 const CONNECT_TIMEOUT_MS = 6_000
 
 /** Connects to the first origin that responds, over whichever transport opens first. */
@@ -103,22 +101,29 @@ export function withLengthPrefix(frame: Uint8Array): Uint8Array<ArrayBuffer> {
 
 /** Reassembles length-prefixed frames from stream chunks. */
 export class FrameSplitter {
-  #bytes: Uint8Array<ArrayBuffer> = new Uint8Array(0);
+  readonly #prefix = new Uint8Array(4)
+  /** The prefix or the frame that is being filled. Each byte is copied once, however small the chunks are. */
+  #target = this.#prefix
+  #filled = 0;
 
   *push(chunk: Uint8Array): Generator<Uint8Array> {
-    const joined = new Uint8Array(this.#bytes.length + chunk.length)
-    joined.set(this.#bytes)
-    joined.set(chunk, this.#bytes.length)
-    const view = new DataView(joined.buffer)
-    let offset = 0
-    while (joined.length - offset >= 4) {
-      const length = view.getUint32(offset)
-      if (length > FRAME_BYTES_MAX) throw new RangeError(`frame of ${length} bytes exceeds the limit`)
-      if (joined.length - offset - 4 < length) break
-      yield joined.subarray(offset + 4, offset + 4 + length)
-      offset += 4 + length
+    for (let offset = 0; ;) {
+      const part = chunk.subarray(offset, offset + this.#target.length - this.#filled)
+      this.#target.set(part, this.#filled)
+      this.#filled += part.length
+      offset += part.length
+      if (this.#filled < this.#target.length) return
+      this.#filled = 0
+      if (this.#target === this.#prefix) {
+        const length = new DataView(this.#prefix.buffer).getUint32(0)
+        if (length > FRAME_BYTES_MAX) throw new RangeError(`frame of ${length} bytes exceeds the limit`)
+        this.#target = new Uint8Array(length)
+      } else {
+        const frame = this.#target
+        this.#target = this.#prefix
+        yield frame
+      }
     }
-    this.#bytes = joined.slice(offset)
   }
 }
 
@@ -149,7 +154,16 @@ function openWebSocket(origin: string, network: Network): Promise<Connection> {
       onFrame: () => {}, onClose: () => {},
     }
     socket.onopen = () => { clearTimeout(timer); resolve(conn) }
-    socket.onmessage = (event) => conn.onFrame(decode(new Uint8Array(event.data as ArrayBuffer)))
+    socket.onmessage = ({ data }) => {
+      try {
+        if (typeof data === 'string') throw new TypeError('the frame is not binary')
+        conn.onFrame(decode(new Uint8Array(data as ArrayBuffer)))
+      } catch {
+        // Node.js would end the process. Later frames would advance the cursors past this one.
+        socket.onmessage = null
+        socket.close()
+      }
+    }
     socket.onclose = (event) => {
       clearTimeout(timer)
       reject(new Error(`the connection was refused (${event.code})`))

@@ -11,7 +11,7 @@
 import { isAuthProblem, localProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
-import type { Change, ChannelHead, Message, OutgoingMessage, EncryptedPayload, MessageOp, SeqRange } from './records.js'
+import type { Change, ChannelHead, Message, OutgoingMessage, EncryptedPayload, MessageOp, SeqRange, UnapprovedDevice } from './records.js'
 import type { PartialMessage, Presence, UploadProgress } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
 
@@ -58,7 +58,7 @@ export type StoreRecord =
   /** `encrypted` saves the ciphertext to send; `ciphertextRefused` discards it. */
   | { type: 'encrypted'; id: string; sealed: EncryptedPayload }
   | { type: 'ciphertextRefused'; id: string; conversation: ConversationId; problem: Problem }
-  | { type: 'keys'; rows: (StoredGroup | StoredIdentity)[] }
+  | { type: 'keys'; rows: (StoredGroup | StoredIdentity)[]; unapproved?: Map<ConversationId, UnapprovedDevice[]> }
   /** No other member could decrypt, or this user may not enable encryption. */
   | { type: 'encryptionStalled'; conversation: ConversationId }
   | { type: 'opCompleted'; id: string; problem?: Problem | undefined }
@@ -491,6 +491,11 @@ export class Core {
       if (pending.kind === 'page' && ids.has(pending.conversation)) this.#inFlight.set(tag, { kind: 'other', at: pending.at })
     }
     for (const page of this.#pageRequestedAt.keys()) if (ids.has(page.split(' ')[0]!)) this.#pageRequestedAt.delete(page)
+  }
+
+  /** Notes that a message waits to be decrypted, so that no read confirmation passes it. */
+  onDeliveryDelayed({ conversation }: Message): void {
+    if (!this.#deliveredSeqs.has(conversation)) this.#deliveredSeqs.set(conversation, 0)
   }
 
   /** Records the messages, then confirms the last one of each conversation. */

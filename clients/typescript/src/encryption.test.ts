@@ -1,60 +1,23 @@
 // Tests of whole clients in an encrypted conversation, on a node in memory.
 
-import { afterEach, describe, expect, test, vi } from 'vitest'
-import { createClient, type Client } from './client.js'
-import { direct, type Peer } from './ids.js'
-import { directCluster, groupCluster } from './keys/fake-cluster.js'
-import { FakeNode } from './keys/fake-node.js'
+import { describe, expect, test, vi } from 'vitest'
+import { direct } from './ids.js'
+import { announced, entryIds, eventually, node, open, peerOf, send, signIn, start, texts, view } from './keys/fake-clients.js'
 import { memoryStorage } from './storage/memory.js'
 
-let node: FakeNode
-const clients: Client[] = []
-const errors: Error[] = []
-vi.mock('./connection.js', () => ({ connect: async () => node.connect() }))
-
-afterEach(async () => {
-  await Promise.all(clients.splice(0).map((client) => client.close()))
-  expect(errors.splice(0)).toEqual([])
+test('a backlog that takes many turns to decrypt is complete and in order', async ({ onTestFinished }) => {
+  const storage = memoryStorage()
+  const { anna, ben } = await start(undefined, storage)
+  await anna.close()
+  for (const text of ['a', 'b', 'c']) await send(ben, text)
+  const now = performance.now.bind(performance)
+  let calls = 0
+  const slowDevice = vi.spyOn(performance, 'now').mockImplementation(() => now() + 110 * calls++)
+  onTestFinished(() => slowDevice.mockRestore())
+  const again = await open(storage)
+  await eventually(() => texts(again)).toEqual(['first', 'a', 'b', 'c'])
+  slowDevice.mockRestore()
 })
-
-const eventually = <T>(read: () => T) => expect.poll(read, { timeout: 40_000, interval: 20 })
-const peerOf = (client: Client): Peer => (node.log.peer.kind === 'group' ? node.log.peer : direct(client.userId === 'anna' ? 'ben' : 'anna'))
-const view = (client: Client) => client.timeline(peerOf(client)).load()
-const send = (client: Client, text: string) => client.send(peerOf(client), text)
-const entryIds = (user = 'anna') => [...(node.backups.get(user)?.entries.keys() ?? [])].sort()
-
-async function texts(client: Client): Promise<string[]> {
-  const messages = (await view(client)).messages.filter(({ encryption }) => encryption !== 'keys' && encryption !== 'beginning')
-  return messages.map(({ text, deleted, encryption }) => text || (deleted ? '(deleted)' : `(${encryption})`))
-}
-
-async function open(storage = memoryStorage()): Promise<Client> {
-  const client = await createClient({ url: 'https://node', storage })
-  client.on('error', (error) => errors.push(error))
-  clients.push(client)
-  return client
-}
-
-/** Signs in as a new device, and waits until it could decrypt. */
-async function signIn(user: string, storage = memoryStorage()): Promise<Client> {
-  const [client, published] = [await open(storage), node.log.packages.size]
-  await client.signIn(user, 'password')
-  await eventually(() => node.log.packages.size).toBe(published + 1)
-  if (node.log.epoch > 0) await eventually(async () => (await client.verifications(peerOf(client)).load()).members).not.toEqual([])
-  return client
-}
-
-const announced = async (client: Client) => (await view(client)).messages.flatMap(({ newDevices }) => newDevices ?? [])
-
-async function start(members?: string[], storage = memoryStorage()): Promise<{ anna: Client; ben: Client }> {
-  node = new FakeNode(await (members ? groupCluster(members) : directCluster()))
-  vi.stubGlobal('fetch', node.fetch)
-  const [anna, ben] = [await signIn('anna', storage), await signIn('ben')]
-  await anna.encrypt(peerOf(anna))
-  await send(anna, 'first')
-  await eventually(() => texts(ben)).toEqual(['first'])
-  return { anna, ben }
-}
 
 test('an encrypted reply is in its thread for both members', async () => {
   const { anna, ben } = await start()
@@ -99,31 +62,6 @@ test('a new device is announced to the others, and reports earlier messages as u
   await eventually(() => node.reads.at(-1)).toEqual({ user: 'ben', seq: 4, unreadable: [{ first: 2, last: 2 }] })
 })
 
-test.each([['a direct conversation', undefined], ['a group', ['anna', 'ben']]])('a new device of a verified user pauses %s', async (_, members) => {
-  const { anna, ben } = await start(members)
-  const peer = peerOf(anna)
-  const state = async () => [(await anna.verifications(peer).load()).members[0]?.state, (await view(anna)).conversation.pausedBy]
-  const number = (await anna.safetyNumber(peer, 'ben'))!
-  expect(await ben.safetyNumber(peerOf(ben), 'anna')).toBe(number)
-  await anna.verify(peer, number, 'ben')
-  expect(await state()).toEqual(['verified', undefined])
-
-  const late = await signIn('ben')
-  await eventually(state).toEqual(['changed', ['ben']])
-  await eventually(() => announced(ben)).toHaveLength(1)
-  const sent = [send(anna, 'held'), anna.react({ conversation: node.log.id, seq: 2 }, '🙂')]
-  await send(ben, 'passes')
-  await eventually(() => texts(anna)).toEqual(['first', 'passes'])
-  expect(await view(anna)).toMatchObject({ pending: [{ text: 'held' }], messages: [{}, { reactions: [{ text: '🙂' }] }, {}, {}] })
-  await expect(anna.verify(peer, number, 'ben')).rejects.toMatchObject({ code: 'safety_number_changed' })
-  expect(node.log.messages).toHaveLength(4)
-  if (members) await anna.unverify('ben')
-  else await anna.verify(peer, (await anna.safetyNumber(peer))!)
-  await Promise.all(sent)
-  await eventually(() => texts(late)).toEqual(['(before)', 'passes', 'held'])
-  expect(await state()).toEqual([members ? 'unverified' : 'verified', undefined])
-})
-
 describe('key backup', () => {
   test('a new device restores history, edits and verifications, but nothing deleted or damaged', async () => {
     const { anna, ben } = await start()
@@ -137,12 +75,12 @@ describe('key backup', () => {
     await send(ben, 'last')
     await eventually(() => texts(anna)).toContain('last')
     expect(await anna.keyBackup.wouldLoseHistory()).toBe(false)
-    expect(entryIds()).toHaveLength(8)
+    expect(entryIds()).toHaveLength(9)
     await anna.close()
     // No device with the key sees this deletion.
     await ben.delete(deleted)
     const { entries } = node.backups.get('anna')!
-    entries.set(entryIds()[5]!, entries.get(entryIds()[0]!)!)
+    entries.set(entryIds()[7]!, entries.get(entryIds()[2]!)!)
 
     const late = await signIn('anna')
     expect((await late.keyBackup.load()).state).toBe('locked')
@@ -151,8 +89,8 @@ describe('key backup', () => {
     expect(await late.keyBackup.restored()).toMatchObject({ state: 'active', damaged: 1 })
     expect((await late.search('final')).messages).toMatchObject([{ seq: edited.seq }])
     expect(await texts(late)).toEqual(['first', 'final', '(deleted)', '(before)', 'last'])
-    expect((await late.verifications(peerOf(late)).load()).members).toMatchObject([{ userId: 'ben', state: 'verified' }])
-    await eventually(entryIds).toHaveLength(6)
+    await eventually(async () => (await late.verifications(peerOf(late)).load()).members).toMatchObject([{ userId: 'ben', state: 'verified' }])
+    await eventually(entryIds).toHaveLength(7)
   })
 
   test('the verification of a user with a long id is restored', async () => {
@@ -163,11 +101,11 @@ describe('key backup', () => {
     const recoveryKey = await anna.keyBackup.create()
     await anna.verify(peerOf(anna), (await anna.safetyNumber(peerOf(anna), long))!, long)
     await anna.keyBackup.wouldLoseHistory()
-    expect(entryIds().at(-1)).toMatch(/^v\/ [0-9a-f]{64}$/)
+    expect(entryIds()[0]).toMatch(/^i\/ [0-9a-f]{64}$/)
     const late = await signIn('anna')
     await late.keyBackup.unlock(recoveryKey)
     expect(await late.keyBackup.restored()).toMatchObject({ damaged: 0 })
-    expect((await late.verifications(peerOf(late)).load()).members).toMatchObject([{ state: 'unverified' }, { userId: long, state: 'verified' }])
+    await eventually(async () => (await late.verifications(peerOf(late)).load()).members).toMatchObject([{ state: 'unverified' }, { userId: long, state: 'verified' }])
   })
 
   test('a device fills in what another device uploads later', async () => {
@@ -176,7 +114,7 @@ describe('key backup', () => {
     node.isQuotaUsed = true
     const recoveryKey = await anna.keyBackup.create()
     expect(await anna.keyBackup.wouldLoseHistory()).toBe(true)
-    expect(await anna.keyBackup.load()).toMatchObject({ pending: 1, problem: { code: 'quota_exceeded' } })
+    expect(await anna.keyBackup.load()).toMatchObject({ pending: 2, problem: { code: 'quota_exceeded' } })
     await anna.close()
     const late = await signIn('anna')
     await late.keyBackup.unlock(recoveryKey)
@@ -197,7 +135,7 @@ describe('key backup', () => {
     await send(anna, 'second')
     await eventually(() => anna.keyBackup.load()).toMatchObject({ state: 'locked', stopped: 'replaced' })
     await anna.keyBackup.unlock(recoveryKey)
-    await eventually(entryIds).toHaveLength(2)
+    await eventually(entryIds).toHaveLength(3)
     await other.keyBackup.delete()
     expect(await anna.keyBackup.wouldLoseHistory()).toBe(true)
     expect(await anna.keyBackup.load()).toMatchObject({ state: 'none', stopped: 'deleted' })

@@ -1,18 +1,25 @@
 // The IO driver in the leader tab: feeds events to the core and executes its actions. Each batch's
 // records are persisted before any of its frames is sent.
 
+import { approvalIdOf } from './backup/crypto.js'
 import { BackupSync } from './backup/sync.js'
+import { TIMER_MS_MAX } from './bounds.js'
 import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
 import { connect, type Connection } from './connection.js'
 import { localProblem, SynodError } from './errors.js'
 import { ExpiryTimer } from './expiry.js'
 import { Uploader } from './files/uploader.js'
 import type { ConversationId } from './ids.js'
+import { DecryptionQueue, TURN_MS } from './keys/decryption-queue.js'
 import { Keys, loadMls, type KeyResponse, type KeyRequest } from './keys/index.js'
 import type { Network } from './network.js'
-import { needsRole, type ChannelHead, type Conversation, type Message, type OutgoingMessage } from './records.js'
+import { isHandshake, needsRole, type ChannelHead, type Conversation, type Message, type OutgoingMessage } from './records.js'
 import type { RestClient } from './rest.js'
+import { monotonicNow } from './runtime.js'
 import type { Session, Store, StoreUpdate } from './store.js'
+import { DeviceDirectory } from './verification/directory.js'
+import { DevicePoller } from './verification/poller.js'
+import { keyPairOf, type PublishedDevice } from './verification/trust.js'
 import type { ServerFrame } from './wire.js'
 
 /** Events per batch, so that a burst of frames takes one transaction. */
@@ -21,8 +28,6 @@ const BATCH_EVENTS_MAX = 64
 const BATCH_MESSAGES_MAX = 512
 /** Delay after a store failure, such as a full disk. */
 const STORE_RETRY_DELAY_MS = 1_000
-/** `setTimeout` fires at once for a longer delay. */
-const TIMER_MS_MAX = 2 ** 31 - 1
 const LIST_RETRY_DELAY_MS = 3_000
 /** The heads of many channels may arrive in many frames, and need only one list fetch. */
 const LIST_DEBOUNCE_MS = 200
@@ -47,6 +52,7 @@ export class Engine {
   readonly #expiry = new ExpiryTimer(() => this.store.conversations(), () => this.#scheduleListSync(0))
   readonly #uploader: Uploader
   #events: CoreEvent[] = []
+  readonly #decryption = new DecryptionQueue((message) => this.#core.onDeliveryDelayed(message))
   /** Connections whose `opened` events are still queued, in order. */
   readonly #opened: Connection[] = []
   #conn: Connection | undefined
@@ -57,6 +63,8 @@ export class Engine {
   #listTimer: ReturnType<typeof setTimeout> | undefined
   /** Conversations that this user has joined and the list may still lack, with the number of fetches that lacked them. */
   readonly #awaitingList = new Map<ConversationId, number>()
+  /** The fetch of the list that is in flight, and whether another was asked for since it began. */
+  #listSync: { conn: Connection | undefined; isStale: boolean } | undefined
   #isFetchingRoles = false
   #stopped = false
   #timer: ReturnType<typeof setTimeout> | undefined
@@ -66,15 +74,28 @@ export class Engine {
   #caughtUp = false
   #keyRequestsInFlight = 0
   readonly #keyResponses: { request: KeyRequest; response: KeyResponse }[] = []
+  /** When key work has its next turn even if events are waiting. The first event after a turn sets it. */
+  #keyTurnAt = Infinity
   #encrypted: Conversation[] = []
   #isReady = false
   readonly #backup: BackupSync
+  readonly #directory: DeviceDirectory
+  readonly #poller = new DevicePoller()
+  /** The responses to the poller's requests that the keys have not seen yet, by user. */
+  readonly #listings = new Map<string, PublishedDevice[]>()
+  /** The last position in the outbox that the poller was told about. */
+  #lastQueued = 0
 
   constructor(private readonly session: Session, private readonly store: Store, private readonly rest: RestClient, private readonly network: Network, private readonly listener: EngineListener) {
     this.#backup = new BackupSync(session.user, store.backup, rest, {
       onChanged: () => listener.onStoreChanged([]), onContactsChanged: () => this.reloadOutbox(), onError: (error) => listener.onError(error),
     })
     this.#backup.wake()
+    this.#directory = new DeviceDirectory(store.contacts, rest, () => {
+      this.reloadOutbox()
+      listener.onStoreChanged([])
+    })
+    this.#poller.onActivity(session.user, Date.now())
     this.#uploader = new Uploader(store, rest, (update) => listener.onLiveEvent(update))
     this.dispatch({ kind: 'tick' })
     void this.#loadCrypto()
@@ -128,13 +149,14 @@ export class Engine {
   #wake(): void { this.#running ??= Promise.resolve().then(() => this.#run()) }
 
   async #run(): Promise<void> {
-    while (!this.#stopped && (this.#outboxDirty || this.#events.length > 0 || this.#keyResponses.length > 0)) {
+    while (!this.#stopped && (this.#outboxDirty || this.#events.length > 0 || this.#hasKeyWork)) {
       try {
         await this.#processBatch()
       } catch (error) {
         // Nothing unrecorded was confirmed, so a new connection delivers it again.
         this.listener.onError(error)
         this.#keys = undefined
+        this.#decryption.clear()
         this.#outboxDirty = true
         this.#disconnect()
         // Later frames would advance the cursors past what was not recorded.
@@ -146,17 +168,37 @@ export class Engine {
     this.#running = undefined
     clearTimeout(this.#timer)
     const now = Date.now()
-    const wait = Math.min(this.#core.wakeAt, this.#caughtUp ? (this.#keys?.wakeAt(now) ?? Infinity) : Infinity) - now
+    const pollAt = this.#canPoll ? this.#poller.wakeAt : Infinity
+    const wait = Math.min(this.#core.wakeAt, pollAt, this.#caughtUp ? (this.#keys?.wakeAt(now) ?? Infinity) : Infinity) - now
     if (!this.#stopped && wait !== Infinity) this.#timer = setTimeout(() => this.dispatch({ kind: 'tick' }), Math.min(TIMER_MS_MAX, Math.max(10, wait)))
+  }
+
+  get #hasKeyWork(): boolean { return this.#keyResponses.length > 0 || !this.#decryption.isEmpty }
+
+  /** Other users decide what key work costs, so it takes turns with everything else. */
+  get #isKeyTurnDue(): boolean {
+    return this.#hasKeyWork && !this.#outboxDirty && (this.#events.length === 0 || monotonicNow() >= this.#keyTurnAt)
+  }
+
+  /** Handles key responses for one turn, and returns one turn of the frames that waited for decryption. */
+  async #takeKeyTurn(keys: Keys): Promise<ServerFrame[]> {
+    const end = monotonicNow() + TURN_MS
+    while (this.#keyResponses.length > 0 && monotonicNow() < end) {
+      const { request, response } = this.#keyResponses.shift()!
+      await keys.onResponse(request, response, Date.now())
+    }
+    this.#keyTurnAt = Infinity
+    return this.#decryption.takeTurn((frame) => this.#decryptFrame(frame, keys))
   }
 
   async #processBatch(): Promise<void> {
     const keys = (this.#keys ??= await this.#loadKeys())
-    keys.isReady = this.#isReady
-    for (const { request, response } of this.#keyResponses.splice(0)) await keys.onResponse(request, response, Date.now())
     await keys.joinListed(this.#encrypted.splice(0), Date.now())
     const events: CoreEvent[] = []
-    if (this.#outboxDirty) {
+    const actions: Action[] = []
+    if (this.#isKeyTurnDue) {
+      for (const frame of await this.#takeKeyTurn(keys)) actions.push(...this.#core.handle({ kind: 'frame', frame }, Date.now()))
+    } else if (this.#outboxDirty) {
       this.#outboxDirty = false
       const { messages, ops } = await this.store.outbox()
       const dropped = messages.some(({ relation }) => relation) ? await this.store.dropObsoleteRelations() : []
@@ -164,11 +206,14 @@ export class Engine {
         this.#outboxDirty = true
         return this.listener.onStoreChanged(dropped)
       }
-      keys.contacts = await this.store.contacts.all()
+      await this.#loadContacts(keys)
+      this.#onActivity(keys, messages.filter(({ place }) => place > this.#lastQueued))
+      this.#lastQueued = Math.max(this.#lastQueued, messages.at(-1)?.place ?? 0)
       this.#uploader.cancelDiscarded(messages)
       for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
       events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
     } else {
+      this.#keyTurnAt = Math.min(this.#keyTurnAt, monotonicNow() + TURN_MS)
       events.push(...this.#events.splice(0, batchLength(this.#events)))
     }
     if (events[0]?.kind === 'opened') {
@@ -176,18 +221,26 @@ export class Engine {
       this.#conn = this.#opened.shift()
       old?.close()
     }
-    const actions: Action[] = []
+    const decrypt = (frame: ServerFrame) => this.#decryptFrame(frame, keys)
+    this.#decryption.beginBatch()
     for (const event of events) {
-      if (event.kind === 'opened' || event.kind === 'closed') this.#caughtUp = false
+      if (event.kind === 'opened' || event.kind === 'closed') {
+        this.#caughtUp = false
+        this.#decryption.clear()
+      }
       if (event.kind === 'encrypt') keys.retryNow(event.conversation)
       if (event.kind === 'syncBackup' || (event.kind === 'frame' && event.frame.type === 'caughtUp')) void this.#backup.runNow()
-      const read = event.kind === 'frame' ? { ...event, frame: await this.#decryptFrame(event.frame, keys) } : event
+      const read = event.kind === 'frame' ? { ...event, frame: await this.#decryption.admit(event.frame, decrypt) } : event
       actions.push(...this.#core.handle(read, Date.now()))
     }
     const entries = await this.#encryptSends(actions, keys)
+    keys.isReady = this.#isReady && keys.crossSigning !== undefined
+    for (const [user, devices] of this.#listings) keys.removeSignedOut(user, devices)
+    this.#listings.clear()
     const requests = await this.#collectKeyRequests(keys)
     const rows = keys.takeChanges()
-    if (rows.length > 0) entries.push({ type: 'keys', rows }, ...keys.stalledConversations().map((conversation) => ({ type: 'encryptionStalled' as const, conversation })))
+    const unapproved = keys.watcher.takeSeen()
+    if (rows.length > 0) entries.push({ type: 'keys', rows, unapproved }, ...keys.stalledConversations().map((conversation) => ({ type: 'encryptionStalled' as const, conversation })))
     if (this.#stopped) return
     const result = entries.length > 0 ? await this.store.record(entries, this.me, this.session.device, () => this.#stopped) : undefined
     if (result && entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged(result.updates)
@@ -201,7 +254,17 @@ export class Engine {
     else if (result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')) void this.#syncList()
     if (result?.updates.some(setsGroupRetention)) this.#expiry.onRetentionChanged()
     for (const action of actions) this.#execute(action)
+    if (this.#conn && this.#opened.length === 0 && this.#decryption.needsRedelivery) {
+      this.#disconnect()
+      this.#events.push({ kind: 'closed', code: 0 })
+    }
     for (const request of requests) void this.#runKeyRequest(request)
+    const received = entries.flatMap((entry) => (entry.type === 'messages' ? entry.messages : []))
+    this.#onActivity(keys, received)
+    for (const { conversation } of received.filter(isHandshake)) {
+      for (const user of keys.checkedUsers(conversation)) this.#poller.onHandshake(user)
+    }
+    this.#pollDevices(keys)
     if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
     if (result?.updates.some(({ type }) => type === 'deleted')) this.#outboxDirty = true // An edit of it may be queued.
   }
@@ -211,11 +274,46 @@ export class Engine {
    * browser, whatever a node claims.
    */
   async #loadKeys(): Promise<Keys> {
-    const [rows, all, contacts] = await Promise.all([this.store.keys(), this.store.conversations(), this.store.contacts.all()])
+    const [rows, all] = await Promise.all([this.store.keys(), this.store.conversations()])
     this.#encrypted = all.filter((row) => row.encrypted)
     const keys = new Keys(this.session, loadMls, rows)
-    keys.contacts = contacts
+    await this.#loadContacts(keys)
     return keys
+  }
+
+  async #loadContacts(keys: Keys): Promise<void> {
+    const { contacts, approval } = await this.store.contacts.snapshot()
+    keys.setContacts(contacts)
+    keys.crossSigning = approval && {
+      identity: keyPairOf(contacts.find(({ user }) => user === this.me)), approvalId: approvalIdOf(approval.code), grants: approval.grants.map(({ data }) => data),
+    }
+  }
+
+  #onActivity(keys: Keys, messages: { conversation: ConversationId }[]): void {
+    for (const id of new Set(messages.map(({ conversation }) => conversation))) {
+      for (const user of keys.checkedUsers(id)) this.#poller.onActivity(user, Date.now())
+    }
+  }
+
+  get #canPoll(): boolean { return this.#isReady && this.#caughtUp && this.#keyRequestsInFlight < KEY_REQUESTS_MAX }
+
+  #pollDevices(keys: Keys): void {
+    this.#poller.setPolled(keys.watcher.unapprovedUsers())
+    while (this.#canPoll) {
+      const user = this.#poller.next(Date.now())
+      if (user === undefined) return
+      void this.#readDevices(user)
+    }
+  }
+
+  async #readDevices(user: string): Promise<void> {
+    this.#keyRequestsInFlight += 1
+    const devices = await this.#directory.refresh(this.me, user).catch(() => undefined)
+    this.#keyRequestsInFlight -= 1
+    if (devices) this.#listings.set(user, devices)
+    // Another user's devices are read again on the next activity, but this device publishes nothing without its own user's.
+    this.#poller.onResponse(user, { retry: !devices && user === this.me })
+    this.dispatch({ kind: 'tick' })
   }
 
   /** Every read confirmation passes here, after the batch's messages are stored, whatever caused it. */
@@ -252,31 +350,33 @@ export class Engine {
       if (entry.type === 'ciphertextRefused') keys.onRefused(entry.id, entry.conversation, entry.problem, now)
     }
     if (handshakes.length > 0) entries.push({ type: 'messages', messages: handshakes })
+    // A node that answers a request before it is sent can put several attempts of one message in a batch.
+    const untried = new Set(entries.flatMap((entry) => (entry.type === 'tried' ? entry.id : [])))
+    const undone = new Set<string>()
     for (const [at, action] of [...actions.entries()].reverse()) {
       if (action.type !== 'sendFrame' || action.frame.type !== 'send') continue
       const { message, tag } = action.frame
-      const first = entries.findIndex((entry) => entry.type === 'tried' && entry.id === message.id)
-      if (message.sealed || first < 0) continue // A retry is sent unchanged.
+      if (message.sealed || !untried.has(message.id)) continue // A retry is sent unchanged.
       if (keys.canSend(message.conversation)) {
         const sealed = await keys.encrypt(message)
         if (sealed) entries.push({ type: 'encrypted', id: message.id, sealed })
         if (sealed) message.sealed = sealed
       } else {
         // The keys changed since it was queued: undo the attempt and requeue it.
-        entries.splice(first, 1)
+        undone.add(message.id)
         actions.splice(at, 1)
         message.tried = false
         this.#events.push({ kind: 'frame', frame: { type: 'sent', tag, problem: KEYS_PENDING } })
         this.#outboxDirty = true
       }
     }
-    return entries
+    return entries.filter((entry) => entry.type !== 'tried' || !undone.has(entry.id))
   }
 
   async #collectKeyRequests(keys: Keys): Promise<KeyRequest[]> {
     const requests: KeyRequest[] = []
-    while (this.#caughtUp && this.#keyRequestsInFlight + requests.length < KEY_REQUESTS_MAX) {
-      const request = await keys.nextRequest(Date.now())
+    while (this.#caughtUp && this.#keyRequestsInFlight + this.#keyResponses.length + requests.length < KEY_REQUESTS_MAX) {
+      const request = await keys.nextRequest(Date.now(), (id) => this.#decryption.has(id))
       if (!request) break
       requests.push(request)
     }
@@ -286,6 +386,7 @@ export class Engine {
 
   async #runKeyRequest(request: KeyRequest): Promise<void> {
     const response = await this.rest.executeKeyRequest(request, this.me)
+    await this.#keys?.precompute(request, response)
     this.#keyRequestsInFlight -= 1
     this.#keyResponses.push({ request, response })
     this.#wake()
@@ -338,7 +439,8 @@ export class Engine {
   #attach(conn: Connection, session: Session, resume: string): void {
     this.#token = session.access
     this.#opened.push(conn)
-    conn.onFrame = (frame) => { if (conn === this.#conn) this.dispatch({ kind: 'frame', frame }) }
+    // Behind its successor's `opened`, a frame would overtake those that the decryption queue forgets there.
+    conn.onFrame = (frame) => { if (conn === this.#conn && this.#opened.length === 0) this.dispatch({ kind: 'frame', frame }) }
     conn.onClose = (code) => {
       if (conn !== this.#conn) return
       this.#conn = undefined
@@ -407,7 +509,21 @@ export class Engine {
     this.#isFetchingRoles = false
   }
 
+  /** Any user can cause this with a rename, so one fetch runs at a time. A new connection does not wait for the old node. */
   async #syncList(): Promise<void> {
+    if (this.#listSync && this.#listSync.conn === this.#conn) {
+      this.#listSync.isStale = true
+      return
+    }
+    const sync = { conn: this.#conn, isStale: false }
+    this.#listSync = sync
+    await this.#fetchList()
+    if (this.#listSync !== sync) return
+    this.#listSync = undefined
+    if (sync.isStale && !this.#stopped) void this.#syncList()
+  }
+
+  async #fetchList(): Promise<void> {
     clearTimeout(this.#listTimer)
     try {
       const { all, complete, unavailable } = await this.rest.conversations(this.me)

@@ -54,6 +54,11 @@ export function invalid(field: string, detail: string): SynodError {
   return new SynodError(localProblem('invalid_request', `\`${field}\` ${detail}.`, { field }))
 }
 
+/** It counts as a lost response, since a proxy may have sent it. */
+export function invalidResponse(cause?: unknown): SynodError {
+  return new SynodError(localProblem('unavailable', 'The server sent an invalid response.', { retryable: true, unknown: true }), { cause })
+}
+
 export function notInChannel(feature: string): SynodError {
   return new SynodError(localProblem('unsupported_in_channel', `A channel has no ${feature}.`))
 }

@@ -1,10 +1,17 @@
 // HTTP requests with a timeout, and their errors. Shared by the chat client and the backend client.
 
-import { invalid, localProblem, SynodError, type Problem } from './errors.js'
+import { boundCount, boundName, boundText, TIMER_MS_MAX } from './bounds.js'
+import { invalid, invalidResponse, localProblem, SynodError, type Problem } from './errors.js'
 import type { Network } from './network.js'
 import { throwIfAborted } from './runtime.js'
 
 export const REQUEST_TIMEOUT_MS = 10_000
+/** Custom data has 48 levels, within a few of the response. */
+const JSON_DEPTH_MAX = 64
+/** Parsed, a value of two bytes takes a hundred. A page that is full of custom data has fewer. */
+const JSON_VALUES_MAX = 1_000_000
+/** The fields of responses that hold a name which a user chose. */
+const NAME_FIELDS = new Set(['name', 'displayName', 'deviceName'])
 
 /** Returns the origin of a node's URL. */
 export function parseOrigin(url: string): string {
@@ -32,10 +39,13 @@ export interface FetchOptions {
   timeoutMs?: number
   /** Return after the headers, instead of reading the whole body first. */
   isStream?: boolean
+  /** A longer body fails the request. */
+  bytesMax?: number
 }
 
 /** Returns the response whatever its status. */
-export async function fetchResponse(network: Pick<Network, 'fetch'>, url: string, init: RequestInit, { timeoutMs = REQUEST_TIMEOUT_MS, isStream }: FetchOptions = {}): Promise<Response> {
+export async function fetchResponse(network: Pick<Network, 'fetch'>, url: string, init: RequestInit, options: FetchOptions = {}): Promise<Response> {
+  const { timeoutMs = REQUEST_TIMEOUT_MS, isStream, bytesMax = Infinity } = options
   const controller = new AbortController()
   const abort = () => controller.abort()
   const unlessStalled = <T>(step: Promise<T>) => {
@@ -50,9 +60,15 @@ export async function fetchResponse(network: Pick<Network, 'fetch'>, url: string
     if (isStream || !response.body) return response
     const reader = response.body.getReader()
     const parts: BlobPart[] = []
-    for (let part; !(part = await unlessStalled(reader.read())).done;) parts.push(part.value)
+    let bytes = 0
+    for (let part; !(part = await unlessStalled(reader.read())).done;) {
+      bytes += part.value.length
+      if (bytes > bytesMax) throw new RangeError(`the response has more than ${bytesMax} bytes`)
+      parts.push(part.value)
+    }
     return new Response(parts.length > 0 ? new Blob(parts) : null, { status: response.status, headers: [...response.headers] })
   } catch (cause) {
+    abort()
     throw unreachable(cause)
   } finally {
     init.signal?.removeEventListener('abort', abort)
@@ -69,16 +85,60 @@ export function unreachable(cause: unknown): SynodError {
   return new SynodError(localProblem('unavailable', detail, { retryable: true, unknown: !CONNECT_ERROR_CODES.includes(code) }), { cause })
 }
 
+/**
+ * Reads a JSON body, bounds the names in it, and passes it to `convert`. A body that is malformed or too
+ * complex, or for which `convert` throws, counts as a lost response.
+ */
+export async function readJson<Body, Result = Body>(response: Response, convert = (body: Body) => body as unknown as Result): Promise<Result> {
+  try {
+    const text = await response.text()
+    checkComplexity(text)
+    const body = JSON.parse(text) as Body
+    boundNames(body)
+    return convert(body)
+  } catch (cause) {
+    throw invalidResponse(cause)
+  }
+}
+
+function checkComplexity(json: string): void {
+  let depth = 0
+  let values = 0
+  let isInString = false
+  for (let at = 0; at < json.length; at += 1) {
+    const char = json[at]
+    if (char === '\\') at += 1
+    else if (char === '"') isInString = !isInString
+    else if (isInString) continue
+    else if (char === '[' || char === '{') depth += 1
+    else if (char === ']' || char === '}') depth -= 1
+    if (char === ',' || char === '[' || char === '{') values += 1
+    if (depth > JSON_DEPTH_MAX || values > JSON_VALUES_MAX) throw new RangeError('the JSON is too complex')
+  }
+}
+
+/** Changes `value` in place, apart from the application's custom data. */
+function boundNames(value: unknown): void {
+  if (typeof value !== 'object' || value === null) return
+  if (Array.isArray(value)) return value.forEach(boundNames)
+  for (const [key, child] of Object.entries(value)) {
+    if (NAME_FIELDS.has(key) && child !== null) Object.assign(value, { [key]: boundName(child) })
+    else if (key !== 'custom') boundNames(child)
+  }
+}
+
 /** Reads a problem document. Any other body, such as a proxy's, is retryable if the status is 5xx. */
 export async function readError(response: Response): Promise<SynodError> {
   const { status } = response
   const requestId = response.headers.get('x-request-id') ?? undefined
-  const found = await response.json().catch(() => undefined) as (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & { retry_after_ms?: number; expected?: number; line?: number }) | undefined
+  const found = await readJson(response).catch(() => undefined) as (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & { retry_after_ms?: number; expected?: number; line?: number }) | undefined
   if (typeof found?.code !== 'string') {
     return new SynodError(localProblem('unavailable', `The server answered ${status}.`, { retryable: status >= 500, unknown: true, status, requestId }))
   }
-  const { code, detail, field, line } = found
+  const { code, field, line } = found
+  const detail = boundText(found.detail)
+  const retryAfter = boundCount(found.retry_after_ms, TIMER_MS_MAX)
   // A retry queries the upload's offset first.
   const retryable = found.retryable || code === 'offset_mismatch'
-  return new SynodError({ code, detail, retryable, retryAfter: found.retry_after_ms ?? 0, unknown: code === 'unknown_outcome', expected: found.expected ?? 0, status, field, line, requestId })
+  return new SynodError({ code, detail, retryable, retryAfter, unknown: code === 'unknown_outcome', expected: found.expected ?? 0, status, field, line, requestId })
 }

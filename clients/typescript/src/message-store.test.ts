@@ -171,7 +171,7 @@ test('what finishes after signing out stores nothing', async () => {
 describe('a hostile node', () => {
   test('cannot insert plaintext through the conversation list', async () => {
     const group = new MlsGroupState(ID, { user: 'anna', device: '1' }, loadMls)
-    group.recordHandshakeSeq(1)
+    group.recordEncryptedSeq(1)
     await record({ type: 'keys', rows: [group.row] })
     await list({ last: 2, lastMessage: stub(2, { text: 'forged', encryption: undefined }) })
     for (const copy of [await stored(2), (await store.conversation(ID))?.lastMessage]) expect(copy).toMatchObject({ text: '', encryption: 'clear' })

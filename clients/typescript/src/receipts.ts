@@ -1,12 +1,10 @@
 // Delivery states, and the ranges of messages that a device could not read and so never reports as
 // read (docs/reference/end-to-end-encryption.md, Unreadable messages).
 
+import { RANGES_MAX } from './bounds.js'
 import type { ConversationId } from './ids.js'
 import { isUndecrypted, type Conversation, type SeqRange } from './records.js'
 import { messageChunk, type Tables } from './tables.js'
-
-/** The cluster's limit for one confirmation. */
-const RANGES_MAX = 32
 
 /** How far an own, stored message has got with all other members. */
 export type DeliveryState = 'sent' | 'delivered' | 'read'

@@ -4,6 +4,7 @@
 // The fields of these records are persisted: renaming one needs a migration (see storage/frozen.test.ts).
 // Times are milliseconds since the Unix epoch.
 
+import { boundCustom } from './bounds.js'
 import type { Problem } from './errors.js'
 import type { MediaInfo } from './files/uri.js'
 import type { ConversationId, Peer } from './ids.js'
@@ -12,10 +13,10 @@ import type { Role } from './types.js'
 /** The application's own data: a JSON object. */
 export type CustomData = Record<string, unknown>
 
-/** Parses the text of a JSON object. Anything else, which a member can encrypt, counts as absent. */
+/** Parses the text of a JSON object within the limit on nesting. Anything else, which a member can encrypt, counts as absent. */
 export function parseCustom(text: string | undefined): CustomData | undefined {
   try {
-    return text?.trimStart().startsWith('{') ? (JSON.parse(text) as CustomData) : undefined
+    return text?.trimStart().startsWith('{') ? boundCustom(JSON.parse(text) as CustomData) : undefined
   } catch {
     return undefined
   }
@@ -37,6 +38,9 @@ export interface SeqRange { first: number; last: number }
 
 /** A device that joined an encrypted conversation, and can read it from then on. */
 export interface NewDevice { user: string; device: string }
+
+/** A device that its user has not approved. `key` is its signature key, in hexadecimal. */
+export interface UnapprovedDevice extends NewDevice { key: string }
 
 /**
  * Encryption status of a message; absent for plaintext.
@@ -189,8 +193,13 @@ export interface Conversation {
   encryptionRequested?: boolean
   /** No other member has a device that can decrypt, or this user may not enable encryption. */
   encryptionStalled?: boolean
-  /** The verified users who have a new device here. While it is set, messages wait in the outbox. */
+  /**
+   * In a conversation with a verified user: the verified users whose identity has changed, and those of
+   * them and this user who have an unapproved device here. While it is set, messages wait in the outbox.
+   */
   pausedBy?: string[] | undefined
+  /** The unapproved devices of those users that are or were here. Each stays until it is approved or `dismissWarnings` is called. */
+  unapprovedDevices?: UnapprovedDevice[] | undefined
   /** @internal The read cursor as the cluster last reported it. */
   acknowledgedRead?: number | undefined
   /** @internal The cluster counted nothing as unread up to here. That covers messages from before this user joined. */
@@ -383,7 +392,9 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
   return {
     ...withKind(old, listed.kind),
-    peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
+    // With another peer, what the user writes here would go to another conversation.
+    peer: old.encrypted || old.encryptionRequested ? old.peer : listed.peer,
+    title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
     pinned: listed.pinned, archived: listed.archived, unreadCapped: (listed.unreadCapped && unread >= listed.unread) || undefined,
     noUnreadUpTo: hasNoUnread ? listed.last : old.noUnreadUpTo,
     retention: lacksChanges ? old.retention : listed.retention,
@@ -404,12 +415,19 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
 export function mergeCopies(old: Message | undefined, received: Message): Message {
   if (!old) return received
   const chain = received.chain || old.chain
+  // Whatever else a node sends under its sequence number, a handshake keeps what this device found in it.
+  const handshake = [old, received].find(hasNotice) ?? (isHandshake(old) && old)
+  if (handshake) return { ...handshake, chain }
   if (received.deleted && !old.deleted) return { ...received, chain, ...(old.relation && { relation: old.relation }) }
-  // A decrypted or invalid message keeps its status and content, whatever a node sends later.
-  const isSettled = old.encryption === 'opened' || old.encryption === 'invalid'
+  // A decrypted message keeps its status and content, whatever a node sends later.
+  const isSettled = old.encryption === 'opened'
   const latest = old.deleted || isSettled || (old.edits > received.edits && !received.encryption) ? old : received
-  const newDevices = old.newDevices ?? received.newDevices
-  return { ...latest, chain, ...(newDevices && { newDevices }) }
+  return { ...latest, chain }
+}
+
+/** Whether the message is a handshake that the user is told about. */
+function hasNotice({ newDevices, encryption }: Message): boolean {
+  return newDevices !== undefined || encryption === 'invalid'
 }
 
 /**
@@ -420,10 +438,10 @@ export function hasDiverged(old: Message | undefined, received: Message): boolea
   return !!old?.chain && !!received.chain && old.chain !== received.chain
 }
 
-/** Resets a conversation whose history was rewritten. Keeps the draft and the outbox numbering. */
+/** Resets a conversation whose history was rewritten. Keeps the draft, the warnings and the outbox numbering. */
 export function resetConversation(old: Conversation): Conversation {
-  const { kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt } = old
-  return { ...newConversation(old.id, old.peer), kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt }
+  const { kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt, pausedBy, unapprovedDevices } = old
+  return { ...newConversation(old.id, old.peer), kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt, pausedBy, unapprovedDevices }
 }
 
 /** Returns the queued edits and reactions of encrypted conversations as operations. */
@@ -464,9 +482,9 @@ export function withChange(old: Message, change: Change): Message {
   return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
 }
 
-/** Only a relation changes the content of an encrypted message, since a node could forge a change. */
+/** Only a relation changes the content of an encrypted message, since a node could forge a change. Nothing changes a handshake. */
 export function mayChange({ what }: Change, message: Message): boolean {
-  return !message.encryption || what.kind === 'deleted'
+  return !message.encryption || (what.kind === 'deleted' && !isHandshake(message) && !hasNotice(message))
 }
 
 /** Converts an outgoing message that the cluster accepted. */

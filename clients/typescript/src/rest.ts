@@ -1,8 +1,9 @@
 // Client for the cluster's REST API (docs/openapi.json). It renews tokens, one tab at a time.
 
+import { boundCount, boundId, boundMessage, boundRanges, boundTime, checkConversationId } from './bounds.js'
 import type { WebTransportInfo } from './connection.js'
 import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT, SynodError } from './errors.js'
-import { fetchResponse, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable, type FetchOptions } from './http.js'
+import { fetchResponse, pathSegment, readError, readJson, REQUEST_TIMEOUT_MS, unreachable, type FetchOptions } from './http.js'
 import type { Peer } from './ids.js'
 import { toJson } from './json.js'
 import type { ByteSource } from './keys/file.js'
@@ -44,7 +45,12 @@ const UPLOAD_LIMIT_TTL_MS = 10_000
 const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
 /** The most conversations to list. Others appear when their messages arrive. */
 const LISTED_MAX = 1_000
+const LIST_PAGE_MAX = 100
+/** A page can be short, or empty, and still have a successor. So their number is limited too. */
+const LIST_PAGES_MAX = 110
 const HISTORY_PAGE_MAX = 100
+/** A node ends a page at 512 KiB of content, which JSON's escapes can make six times as long. */
+const RESPONSE_BYTES_MAX = 16 << 20
 
 /** Problem codes that mean that a conversation has no keys. */
 const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
@@ -148,7 +154,7 @@ export class RestClient {
 
   async #requestSession(path: string, body: object, at = this.baseUrl): Promise<Session> {
     const response = await this.#sendJson('POST', path, '', body, at)
-    const { userId, deviceId, accessToken, refreshToken, expiresAt } = (await response.json()) as SessionTokens
+    const { userId, deviceId, accessToken, refreshToken, expiresAt } = await readJson<SessionTokens>(response)
     return { user: userId, device: deviceId, access: accessToken, refresh: refreshToken, renewAt: renewalTime(Date.parse(expiresAt), response) }
   }
 
@@ -164,7 +170,7 @@ export class RestClient {
     if (claims.sub !== provider.userId) throw invalid('token', `returned a token of ${claims.sub}, but userId is ${provider.userId}`)
     // This checks the token, and tells which device it opens and what the node's time is.
     const response = await this.#sendJson('GET', '/v1/sessions', `Bearer ${access}`, undefined, at)
-    const device = ((await response.json()) as { sessions: Device[] }).sessions.find(({ current }) => current)?.deviceId
+    const device = await readJson(response, ({ sessions }: { sessions: Device[] }) => sessions.find(({ current }) => current)?.deviceId)
     if (!device) throw new SynodError({ ...SIGNED_OUT, retryable: true })
     return { user: provider.userId, device, access, refresh, renewAt: renewalTime((claims.exp ?? Infinity) * 1_000, response) }
   }
@@ -191,11 +197,12 @@ export class RestClient {
     const all: Conversation[] = []
     let unavailable = false
     let after: string | null = ''
-    while (after !== null && all.length < LISTED_MAX) {
-      const page: ListPage = await this.call('GET', `/v1/conversations?limit=100${after && `&after=${after}`}`)
-      all.push(...page.conversations.map((entry) => toConversation(entry, me)))
-      if (page.unavailable?.length) unavailable = true
-      after = page.next_after
+    for (let pages = 0; after !== null && all.length < LISTED_MAX && pages < LIST_PAGES_MAX; pages += 1) {
+      after = await this.#get(`/v1/conversations?limit=${LIST_PAGE_MAX}${after && `&after=${after}`}`, (page: ListPage): string | null => {
+        all.push(...page.conversations.slice(0, LISTED_MAX).map((entry) => toConversation(entry, me)))
+        if (page.unavailable?.length) unavailable = true
+        return typeof page.next_after === 'string' ? page.next_after : null
+      })
     }
     return { all, complete: after === null && !unavailable, unavailable }
   }
@@ -203,28 +210,30 @@ export class RestClient {
   /** `unavailable` lists the conversations that were not searched. If `isIndexing`, older messages were not searched. */
   async search(query: string, me: string): Promise<{ messages: Message[]; unavailable: string[]; isIndexing: boolean }> {
     const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}`
-    const page = await this.call<MessagePage & { unavailable?: string[]; incomplete: boolean }>('GET', path)
-    return { messages: toMessages(page, me), unavailable: page.unavailable ?? [], isIndexing: page.incomplete }
+    return this.#get(path, (page: MessagePage & { unavailable?: string[]; incomplete: boolean }) => {
+      return { messages: toMessages(page, me), unavailable: page.unavailable?.map(boundId) ?? [], isIndexing: page.incomplete }
+    })
   }
 
   /** Returns a page of messages before or around an existing one. Encrypted messages have no content. */
   async history(id: string, anchor: { before: number } | { around: number }, me: string): Promise<Message[]> {
     const query = 'before' in anchor ? `before_id=${id}-${anchor.before}` : `around_id=${id}-${anchor.around}`
-    return toMessages(await this.call('GET', `/v1/conversations/${id}/messages?limit=${HISTORY_PAGE_MAX}&${query}`), me)
+    return this.#get(`/v1/conversations/${id}/messages?limit=${HISTORY_PAGE_MAX}&${query}`, (page: MessagePage) => toMessages(page, me))
   }
 
   /** Returns a page of a thread, which starts with its root. `next` is the `after` of the next page. */
   async thread(id: string, root: number, { after, limit = HISTORY_PAGE_MAX }: ThreadPageOptions, me: string): Promise<ThreadPage> {
     const path = `/v1/messages/${pathSegment('message', `${id}-${root}`)}/replies?limit=${limit}${after ? `&after_id=${id}-${after}` : ''}`
-    const page = await this.call<MessagePage & { next_after_id?: string | null }>('GET', path)
-    return { messages: toMessages(page, me), next: Number(page.next_after_id?.split('-')[1]) || null }
+    return this.#get(path, (page: MessagePage & { next_after_id?: string | null }) => {
+      return { messages: toMessages(page, me), next: boundCount(Number(page.next_after_id?.split('-')[1])) || null }
+    })
   }
 
   group(name: string): Promise<Group> { return this.call('GET', groupPath(name)) }
 
   async devices(): Promise<Device[]> { return (await this.call<{ sessions: Device[] }>('GET', '/v1/sessions')).sessions }
 
-  async blockedUsers(): Promise<string[]> { return (await this.call<{ blocks: { userId: string }[] }>('GET', '/v1/blocks')).blocks.map(({ userId }) => userId) }
+  blockedUsers(): Promise<string[]> { return this.#get('/v1/blocks', ({ blocks }: { blocks: { userId: string }[] }) => blocks.map(({ userId }) => boundId(userId))) }
 
   sendPartial({ kind, name }: Peer, messageId: string, messageText: string): Promise<unknown> {
     return this.call('POST', '/v1/messages/partial', { [kind === 'group' ? 'groupId' : 'receiverId']: name, messageId, messageText })
@@ -271,18 +280,20 @@ export class RestClient {
 
   async #fetchRoster({ peer, of }: Extract<KeyRequest, { kind: 'roster' }>, me: string): Promise<KeyResponse> {
     const members = peer.kind === 'direct' ? [...new Set([me, peer.name])] : (await this.group(peer.name)).members.map((item) => item.userId)
-    const packages = await Promise.all(members.filter((user) => !of || of.includes(user)).map(async (user): Promise<PublishedPackage[]> => {
-      const path = `/v1/users/${encodeURIComponent(user)}/key-packages`
-      const { keyPackages } = await this.call<{ keyPackages: { deviceId: string; keyPackage: string }[] }>('GET', path)
-      return keyPackages.map((item) => ({ user, device: item.deviceId, bytes: decodeBase64(item.keyPackage) }))
-    }))
+    const packages = await Promise.all(members.filter((user) => !of || of.includes(user)).map((user) => this.keyPackages(user)))
     return { kind: 'roster', members, packages: packages.flat() }
+  }
+
+  async keyPackages(user: string): Promise<PublishedPackage[]> {
+    const path = `/v1/users/${encodeURIComponent(user)}/key-packages`
+    const { keyPackages } = await this.call<{ keyPackages: { deviceId: string; keyPackage: string }[] }>('GET', path)
+    return keyPackages.map((item) => ({ user, device: item.deviceId, bytes: decodeBase64(item.keyPackage) }))
   }
 
   /** Returns a node's WebTransport info; undefined if it offers none. */
   async webTransport(at: string): Promise<WebTransportInfo | undefined> {
     try {
-      return (await (await this.#fetch('/v1/web-transport', { baseUrl: at })).json()) as WebTransportInfo
+      return await readJson<WebTransportInfo>(await this.#fetch('/v1/web-transport', { baseUrl: at }))
     } catch {
       return undefined
     }
@@ -367,7 +378,7 @@ export class RestClient {
     for (let attempt = 0; attempt < OFFSET_ATTEMPTS_MAX; attempt += 1) {
       const authorization = `Bearer ${await this.#accessToken()}`
       const response = await this.#fetchRaw(upload, { method: 'HEAD', headers: { ...TUS_HEADERS, authorization }, timeoutMs, signal })
-      if (response.ok) return Number(response.headers.get('upload-offset'))
+      if (response.ok) return boundCount(Number(response.headers.get('upload-offset')))
       if (response.status < 500) return undefined
       await new Promise((resolve) => setTimeout(resolve, OFFSET_RETRY_DELAY_MS))
     }
@@ -397,6 +408,11 @@ export class RestClient {
     return this.#withAuth((authorization) => this.#send<T>(method, path, authorization, body))
   }
 
+  /** Makes an authenticated GET request, whose response is invalid if `convert` throws. */
+  async #get<Body, Result>(path: string, convert: (body: Body) => Result): Promise<Result> {
+    return readJson(await this.#withAuth((authorization) => this.#sendJson('GET', path, authorization)), convert)
+  }
+
   /** Sends bytes in an authenticated PUT request. */
   async putBlob(path: string, body: Blob): Promise<void> {
     await this.#withAuth((authorization) => this.#fetch(path, { method: 'PUT', headers: { authorization }, body, timeoutMs: CHUNK_TIMEOUT_MS }))
@@ -404,7 +420,7 @@ export class RestClient {
 
   async #send<T>(method: string, path: string, authorization: string, body?: object): Promise<T> {
     const response = await this.#sendJson(method, path, authorization, body)
-    return (response.status === 204 ? undefined : await response.json()) as T
+    return (response.status === 204 ? undefined : await readJson(response)) as T
   }
 
   #sendJson(method: string, path: string, authorization: string, body?: object, at = this.baseUrl): Promise<Response> {
@@ -422,7 +438,7 @@ export class RestClient {
   /** Returns the response whatever its status. */
   async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, timeoutMs, ...init }: RequestOptions): Promise<Response> {
     if (this.#closed.signal.aborted) throw new SynodError(CLOSED)
-    return fetchResponse(this.options.network, at + path, init, { timeoutMs })
+    return fetchResponse(this.options.network, at + path, init, { timeoutMs, bytesMax: RESPONSE_BYTES_MAX })
   }
 }
 
@@ -465,32 +481,34 @@ interface MessagePage { messages: { payload: JsonMessage[] }[] }
 interface ListPage { conversations: JsonConversation[]; unavailable?: unknown[]; next_after: string | null }
 
 function toMessage(from: JsonMessage, me: string): Message {
-  return withOwnPeer({
+  return withOwnPeer(boundMessage({
     conversation: from.conversationId, seq: from.sequence, sender: from.senderId,
     peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
     messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
-    attachments: from.attachments && toAttachments(from.attachments), custom: from.custom, system: from.system, mentions: sanitizeMentions(from.mentions),
+    attachments: from.attachments ? toAttachments(from.attachments) : undefined, custom: from.custom, system: from.system, mentions: sanitizeMentions(from.mentions),
     thread: Number(from.threadId?.split('-')[1]) || undefined, replyCount: from.replyCount,
     replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
     reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
     ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),
     ...(from.sealed && { text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], silent: from.sealed.silent }),
-  }, me)
+  }), me)
 }
 
 function toMessages({ messages }: MessagePage, me: string): Message[] {
-  return messages.flatMap(({ payload }) => payload.map((message) => toMessage(message, me)))
+  return messages.flatMap(({ payload }) => payload).map((message) => toMessage(message, me))
 }
 
 function toConversation(entry: JsonConversation, me: string): Conversation {
   const lastMessage = entry.lastMessage
   const own = lastMessage?.senderId === me ? lastMessage : undefined
-  const row = newConversation(entry.conversationId, { kind: entry.kind === 'direct' ? 'direct' : 'group', name: entry.userId ?? entry.groupId ?? '' })
+  const row = newConversation(checkConversationId(entry.conversationId), { kind: entry.kind === 'direct' ? 'direct' : 'group', name: boundId(entry.userId ?? entry.groupId) })
   return {
-    ...row, kind: entry.kind, changes: entry.lastChange, title: entry.name || row.peer.name, memberCount: entry.memberCount ?? 2, custom: entry.custom, muted: entry.muted, last: entry.lastSequence,
-    retention: entry.retention?.days ? entry.retention.days * 86_400 : entry.retention?.seconds,
-    at: Date.parse(entry.lastActivity), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}), read: entry.read, unread: entry.unread,
-    deliveredToAll: own?.delivered ? own.sequence : 0, readByAll: own?.read ? own.sequence : 0, first: entry.expiredUpTo + 1, encrypted: entry.encrypted ?? false,
-    unreadable: entry.unreadable, unreadCapped: entry.unreadCapped, pinned: entry.pinned, archived: entry.archived,
+    ...row, kind: entry.kind, changes: boundCount(entry.lastChange), title: entry.name || row.peer.name, memberCount: boundCount(entry.memberCount ?? 2),
+    custom: entry.custom, muted: entry.muted, last: boundCount(entry.lastSequence),
+    retention: boundCount(entry.retention?.days ? entry.retention.days * 86_400 : entry.retention?.seconds) || undefined,
+    at: boundTime(Date.parse(entry.lastActivity)), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}),
+    read: boundCount(entry.read), unread: boundCount(entry.unread), first: boundCount(entry.expiredUpTo) + 1,
+    deliveredToAll: own?.delivered ? boundCount(own.sequence) : 0, readByAll: own?.read ? boundCount(own.sequence) : 0, encrypted: entry.encrypted ?? false,
+    unreadable: entry.unreadable ? boundRanges(entry.unreadable) : undefined, unreadCapped: entry.unreadCapped, pinned: entry.pinned, archived: entry.archived,
   }
 }

@@ -18,3 +18,6 @@ export function nonSecretRandomBytes(length: number): Uint8Array {
 export function throwIfAborted(signal: AbortSignal | null | undefined): void {
   if (signal?.aborted) throw signal.reason ?? Object.assign(new Error('The call was aborted.'), { name: 'AbortError' })
 }
+
+/** Returns milliseconds for measuring a duration, from the wall clock where there is no monotonic one. */
+export function monotonicNow(): number { return globalThis.performance?.now() ?? Date.now() }

@@ -13,6 +13,7 @@ import type { Network } from './network.js'
 import { assetId } from './records.js'
 
 export { SynodError, type Problem } from './errors.js'
+export { limitGraphemes } from './text.js'
 export type { components, ImportLine, ImportSource, paths, RawBody }
 
 export type Schemas = components['schemas']

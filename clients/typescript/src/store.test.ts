@@ -318,7 +318,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await record({ type: 'keys', rows: [{ id: A, note }] })
     await store.requestEncryption(A, bob)
     await store.signIn({ ...alice, device: '2' })
-    expect(await store.keys()).toEqual([])
+    expect(await store.keys()).toEqual([{ id: A, note: expect.objectContaining({ sealedFrom: 1, heard: 0 }) }])
     // The request belongs to the user, not the device.
     expect(await store.encryptionRequests()).toEqual([{ id: A, peer: bob }])
   })

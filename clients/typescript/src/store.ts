@@ -19,7 +19,7 @@ import { keepEarlyChange, pruneEarlyChanges, RecentChanges, withEarlyChanges } f
 import {
   CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
-  type SeqRange, withRole, mayChange,
+  type SeqRange, type UnapprovedDevice, withRole, mayChange,
 } from './records.js'
 import { toRelation } from './relations.js'
 import { requireWebCrypto } from './runtime.js'
@@ -29,7 +29,7 @@ import {
   type RunTransaction, type Session, type StoreUpdate, type Tables,
 } from './tables.js'
 import type { Group, Role } from './types.js'
-import { ContactStore, refreshPause } from './verification.js'
+import { ContactStore, refreshWarnings } from './verification/store.js'
 import { encodeBody } from './wire.js'
 
 export type { Session, StoreUpdate } from './tables.js'
@@ -47,6 +47,8 @@ const FILES_MAX = 200
 const LIST_LAG_MS = 60_000
 /** The most messages that one read subtracts from the unread count one by one. The next list corrects the rest. */
 const COUNTED_MAX = 1_000
+/** The most changes that a timeline has. Any user can rename a group without end. */
+const TIMELINE_CHANGES_MAX = 1_000
 /** By the `role` of a change. */
 const ROLES: Record<number, Role> = { 1: 'member', 2: 'admin', 3: 'owner' }
 
@@ -83,7 +85,8 @@ export class Store {
       const installation = await tx.meta.get('installation')
       if ((await tx.meta.get('owner')) !== session.user) await tx.clear()
       else await adoptOutbox(tx)
-      await tx.keys.delete(ALL_KEYS) // The keys belong to the previous device.
+      // The keys belong to the previous device.
+      await tx.keys.forEach(ALL_KEYS, (row) => ('note' in row && row.note.sealedFrom > 0 ? tx.keys.put(withoutHistory(row)) : tx.keys.delete(row.id)))
       if (installation) await tx.meta.put('installation', installation)
       await Promise.all([tx.meta.put('session', session), tx.meta.put('owner', session.user), tx.meta.delete('resume')])
     })
@@ -114,7 +117,7 @@ export class Store {
       const row = await tx.conversations.get(id)
       const [messages, changes, outbox, isListSynced] = await Promise.all([
         newestMessages(tx, id, Math.min(before, (row?.last ?? 0) + 1), limitFor(row), skipped),
-        tx.changes.getAll(between(id, 0, Infinity)), readOutbox(tx), tx.meta.get('listSynced'),
+        tx.changes.getAll(between(id, 0, Infinity), TIMELINE_CHANGES_MAX), readOutbox(tx), tx.meta.get('listSynced'),
       ])
       const threads = await tx.threads.getAll(between(id, messages[0]?.seq ?? Infinity, before))
       return { row, messages, threads, changes, outbox, isListSynced }
@@ -421,7 +424,7 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
     case 'encrypted': return updateOutgoing(tx, entry.id, (old) => ({ ...old, sealed: entry.sealed }))
     case 'ciphertextRefused': return updateOutgoing(tx, entry.id, ({ sealed: _, ...old }) => ({ ...old, tried: false }))
     case 'encryptionStalled': return updateConversation(tx, entry.conversation, (old) => ({ ...old, encryptionStalled: true }))
-    case 'keys': for (const row of entry.rows) await applyKeys(tx, row); return
+    case 'keys': for (const row of entry.rows) await applyKeys(tx, row, entry.unapproved?.get(row.id)); return
     case 'renumber': return renumberOutbox(tx, entry.conversation, entry.next)
     case 'opCompleted': return applyOpCompleted(tx, entry)
     case 'resume': return tx.meta.put('resume', entry.token)
@@ -517,9 +520,9 @@ async function updateOutgoing(tx: Tables, id: string, modify: (old: OutgoingMess
   if (message) await tx.outbox.put(modify(message))
 }
 
-async function applyKeys(tx: Tables, row: StoredGroup | StoredIdentity): Promise<void> {
+async function applyKeys(tx: Tables, row: StoredGroup | StoredIdentity, unapproved: UnapprovedDevice[] | undefined): Promise<void> {
   await tx.keys.put(row)
-  if ('note' in row) await refreshPause(tx, row)
+  if ('note' in row) await refreshWarnings(tx, row, unapproved)
   const membership = 'note' in row ? row.note[MEMBERSHIP] : 'unknown'
   if (membership === 'inside' || membership === 'outside') await updateConversation(tx, row.id, (old) => (old.encrypted && !old.encryptionStalled ? old : { ...old, encrypted: true, encryptionStalled: false }))
 }
@@ -537,8 +540,9 @@ async function applyMessages(
   for (const [at, message] of messages.entries()) {
     const id = message.conversation
     if (id !== messages[at - 1]?.conversation) {
-      const end = messages.findIndex((other, index) => index > at && other.conversation !== id)
-      await preloadFor(tx, id, messages.slice(at, end < 0 ? undefined : end))
+      let end = at
+      while (messages[end]?.conversation === id) end += 1
+      await preloadFor(tx, id, messages.slice(at, end))
     }
     if (hasDiverged(await tx.messages.get(numbered(id, message.seq)), message)) {
       await discardHistory(tx, id, rewritten)
@@ -605,8 +609,8 @@ async function applyChange(tx: Tables, change: Change, me: string, recent: Recen
       await updateConversation(tx, conversation, (row) => (row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row))
       if (row && now.deleted && isUnread(row, old, me)) {
         // The cluster's list may already reflect the deletion, so stored messages are a lower bound. Some of
-        // them may predate this user's joining, so they never raise the count.
-        const stored = await tx.messages.getAll(between(conversation, row.read, Infinity))
+        // them may predate this user's joining, so they never raise the count. The next list corrects a large one.
+        const stored = row.unread > CHUNK_ROWS ? [] : await tx.messages.getAll(between(conversation, Math.max(row.read, row.last - CHUNK_ROWS), Infinity))
         const unread = Math.max(row.unread - 1, Math.min(row.unread, stored.filter((message) => isUnread(row, message, me)).length))
         await updateConversation(tx, conversation, (row) => ({ ...row, unread }))
       }

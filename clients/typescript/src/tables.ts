@@ -1,6 +1,7 @@
 // The tables of the device's store: their row types and keys, and a scan in bounded chunks.
 
 import type { BackupState, QueuedEntry } from './backup/queue.js'
+import { boundContent } from './bounds.js'
 import type { Problem } from './errors.js'
 import { attachmentUri, fileKey } from './files/uri.js'
 import type { ConversationId, Peer } from './ids.js'
@@ -13,7 +14,8 @@ import { preloading, type PreloadingTransaction } from './storage/preloading.js'
 import { TABLES, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
 import type { StoredThread } from './thread-index.js'
 import type { ClientEvents } from './types.js'
-import type { Contact } from './verification.js'
+import type { Approval } from './verification/store.js'
+import type { Contact } from './verification/trust.js'
 
 /**
  * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
@@ -61,6 +63,7 @@ interface Meta extends MetaLists {
   /** Changes whose message is not stored, and may be one in the outbox. */
   earlyChanges: Change[]
   backup: BackupState
+  approval: Approval
   /** The ids of the backup's damaged entries, so that each is counted once. */
   damagedEntries: string[]
 }
@@ -83,14 +86,26 @@ export function keyOf({ conversation, seq }: Position): string { return numbered
  */
 export function cacheKey(uri: string): string { return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {}) }
 
-function openTable<Row>(tx: PreloadingTransaction, name: Table, keyOfRow: (row: Row) => string) {
-  const getAll = (range = ALL_KEYS, limit?: number) => tx.scan(name, range, limit) as Promise<Row[]>
+function boundPreview(row: Conversation): Conversation { return row.lastMessage ? { ...row, lastMessage: boundContent(row.lastMessage) } : row }
+
+/**
+ * `bound` limits a sender's content. A row passes it when it is written, and is stored with the field
+ * `isBounded`. A row of version 0.1 lacks that, and passes it whenever it is read.
+ */
+function openTable<Row>(tx: PreloadingTransaction, name: Table, keyOfRow: (row: Row) => string, bound?: (row: Row) => Row) {
+  const toStored = (row: Row) => (bound ? { ...bound(row), isBounded: true } : row)
+  const fromStored = (stored: unknown): Row => {
+    if (!bound || !stored) return stored as Row
+    const { isBounded, ...row } = stored as { isBounded?: true }
+    return isBounded ? (row as Row) : bound(row as Row)
+  }
+  const getAll = async (range = ALL_KEYS, limit?: number) => (await tx.scan(name, range, limit)).map(fromStored)
   return {
     getAll,
-    get: (key: string) => tx.get(name, key) as Promise<Row | undefined>,
+    get: async (key: string): Promise<Row | undefined> => fromStored(await tx.get(name, key)),
     /** Reads a range in one request, for the calls of `get` that follow. */
     preload: (range: KeyRange) => tx.preload(name, range, keyOfRow),
-    put: (row: Row) => tx.put(name, keyOfRow(row), row),
+    put: (row: Row) => tx.put(name, keyOfRow(row), toStored(row)),
     delete: (keys: string | KeyRange) => tx.delete(name, keys),
     /** Visits the rows of a range from the highest key down. `visit` may change or delete them. */
     async forEach({ from, to }: KeyRange, visit: (row: Row) => Promise<void> | void): Promise<void> {
@@ -108,9 +123,9 @@ function openTable<Row>(tx: PreloadingTransaction, name: Table, keyOfRow: (row: 
 export function openTables(transaction: Transaction) {
   const tx = preloading(transaction)
   return {
-    messages: openTable<Message>(tx, 'messages', keyOf),
+    messages: openTable<Message>(tx, 'messages', keyOf, boundContent),
     changes: openTable<Change>(tx, 'changes', (row) => numbered(row.conversation, row.number)),
-    conversations: openTable<Conversation>(tx, 'conversations', (row) => row.id),
+    conversations: openTable<Conversation>(tx, 'conversations', (row) => row.id, boundPreview),
     outbox: openTable<OutgoingMessage>(tx, 'outbox', (row) => row.id),
     operations: openTable<MessageOp>(tx, 'operations', (row) => row.id),
     files: openTable<{ uri: string; blob: Blob; at: number }>(tx, 'files', (row) => row.uri),

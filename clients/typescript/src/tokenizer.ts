@@ -8,6 +8,8 @@ const PREFIX_CHARS_MIN = 2
 const IGNORED = new RegExp('[\\u0300-\\u036f\\u0483-\\u0487\\u0591-\\u05bd\\u05bf\\u05c1\\u05c2\\u05c4\\u05c5\\u05c7\\u0610-\\u061a\\u0640'
   + '\\u064b-\\u065f\\u0670\\u06d6-\\u06dc\\u06df-\\u06e4\\u0711\\u0730-\\u074a\\u093c\\u09bc\\u0a3c\\u0abc\\u0b3c\\u0c3c\\u0cbc'
   + '\\u1ab0-\\u1aff\\u1dc0-\\u1dff\\u20d0-\\u20ff\\ufe20-\\ufe2f\\p{Me}\\p{Default_Ignorable_Code_Point}]', 'gu')
+/** Removing ignored characters can join runs of marks, and normalizing a run takes quadratic time. */
+const LONG_MARK_RUN = /(\p{M}{32})\p{M}+/gu
 /** Letters that have no decomposition, and letters that people interchange. */
 const VARIANTS: Record<string, string> = {
   ß: 'ss', æ: 'ae', œ: 'oe', ø: 'o', ł: 'l', đ: 'd', ð: 'd', þ: 'th', ħ: 'h', ŧ: 't', ŋ: 'n', ς: 'σ',
@@ -29,7 +31,8 @@ const SEPARATOR = /[^\p{Alphabetic}\p{N}\p{M}]/gu
 function normalize(text: string): string {
   if (/^[\0-\x7f]*$/.test(text)) return text.toLowerCase()
   // The letters that a symbol such as ™ decomposes into must not extend the word next to it.
-  return text.replace(/(?!\p{Alphabetic})\p{S}/gu, '\0$&\0').normalize('NFKD').replace(IGNORED, '').toUpperCase().toLowerCase().normalize('NFC')
+  return text.replace(/(?!\p{Alphabetic})\p{S}/gu, '\0$&\0').normalize('NFKD').replace(IGNORED, '').toUpperCase().toLowerCase()
+    .replace(LONG_MARK_RUN, '$1').normalize('NFC')
     .replace(VARIANT, (letter) => VARIANTS[letter]!)
     .replace(/[ァ-ヶ]/g, (katakana) => String.fromCharCode(katakana.charCodeAt(0) - 0x60))
 }

@@ -249,11 +249,54 @@ export interface SearchResult {
   error?: SynodError
 }
 
-/** `changed`: the user was verified, and has a device in this conversation that the verification did not cover. */
-export interface MemberVerification { userId: string; state: 'unverified' | 'verified' | 'changed'; devices: string[] }
+export interface MemberVerification {
+  userId: string
+  /**
+   * `unapproved`: the user is verified, but has a device here that they have not approved. `changed`: they
+   * have had another identity since, or version 0.1 verified them. Both pause sending.
+   */
+  state: 'unverified' | 'verified' | 'unapproved' | 'changed'
+  devices: string[]
+}
 
-/** The other users who have a device in an encrypted conversation, ordered by id. Empty while this device has no keys. */
-export interface Verifications { members: MemberVerification[]; loading: boolean }
+export interface Verifications {
+  /** The other users in an encrypted conversation who have a device or are verified, ordered by id. Empty while this device has no keys. */
+  members: MemberVerification[]
+  /** All of them are verified, every device is approved, and there is no warning. Only then show the conversation as verified. */
+  verified: boolean
+  loading: boolean
+}
+
+export interface IdentityStatus {
+  /**
+   * Of this device. `superseded`: another device has reset the identity, so this one needs approval
+   * again. `unknown`: the cluster has not answered yet.
+   */
+  state: 'unknown' | 'approved' | 'unapproved' | 'superseded'
+  /** Set while this device needs approval. It is a secret: show it to the user, who types it on an approved device. */
+  approvalCode?: string | undefined
+  /** This user's devices that can decrypt, as the cluster last listed them. */
+  devices: { deviceId: string; approved: boolean }[]
+  loading: boolean
+}
+
+/**
+ * This user's identity key, which contacts verify, and which signs the devices that the user approves.
+ * A user's first device is approved at once, and so is one that unlocks the key backup. All functions are bound.
+ */
+export interface Identity extends Loadable<IdentityStatus> {
+  /** Asks the cluster for this user's devices now. */
+  refresh(this: void): Promise<IdentityStatus>
+  /**
+   * Approves the device that shows `code`, and gives it the identity key. Rejects with
+   * `wrong_approval_code`, or with `device_not_approved` if this device is not approved itself.
+   */
+  approve(this: void, code: string): Promise<void>
+  /** Resolves once this device is approved. It asks the cluster every two seconds, so call it only while the code is shown. */
+  approved(this: void, signal?: AbortSignal): Promise<void>
+  /** Creates a new identity, in which only this device is approved. Contacts who verified this user are warned, and must verify again. */
+  reset(this: void): Promise<void>
+}
 
 export interface KeyBackupStatus {
   /** `none`: the user has no backup. `locked`: this device lacks its recovery key. `unknown`: the cluster has not answered yet. */
@@ -276,7 +319,7 @@ export interface KeyBackupStatus {
   loading: boolean
 }
 
-/** The backup of this user's encrypted history and verifications, which the cluster cannot read. All functions are bound. */
+/** The backup of this user's encrypted history, identity key and verifications, which the cluster cannot read. All functions are bound. */
 export interface KeyBackup extends Loadable<KeyBackupStatus> {
   /** Creates the backup and returns its recovery key, which is stored nowhere. Rejects with `conflict` if one exists. */
   create(this: void): Promise<string>

@@ -2,6 +2,10 @@
 // milliseconds, far below 2^53, so they become `number`s; ids become strings.
 
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
+import { BinaryReader } from '@bufbuild/protobuf/wire'
+import {
+  ATTACHMENTS_MAX, boundContent, boundCount, boundId, boundMessage, boundName, boundRanges, boundText, boundTime, checkConversationId, TIMER_MS_MAX,
+} from './bounds.js'
 import type { Problem } from './errors.js'
 import './utf8.js'
 import * as pb from './generated/frames_pb.js'
@@ -58,8 +62,12 @@ export type ServerFrame =
   | { type: 'other' }
 
 export const HISTORY_PAGE_SIZE = 50
-/** The cluster's limit, which it cannot enforce inside an encrypted message. */
-const ATTACHMENTS_MAX = 32
+/** A node refuses longer frames, and sends none. */
+export const FRAME_BYTES_MAX = 1 << 20
+/** Messages, changes or users in one frame: several times what a node sends. */
+const FRAME_ITEMS_MAX = 2_048
+/** The most users that one change adds. */
+const MEMBERS_MAX = 1_024
 
 type ProtoFrame = MessageInitShape<typeof pb.ClientFrameSchema>['frame']
 
@@ -114,7 +122,10 @@ function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.Messa
 const RELATION_KINDS = { edit: pb.RelationKind.EDIT, reaction: pb.RelationKind.REACTION, unknown: pb.RelationKind.UNSPECIFIED }
 
 function fromProtoRelation({ kind, seq, sender, messageId }: pb.Relation): Relation {
-  return { kind: kind === RELATION_KINDS.edit ? 'edit' : kind === RELATION_KINDS.reaction ? 'reaction' : 'unknown', seq: Number(seq), sender, messageId }
+  return {
+    kind: kind === RELATION_KINDS.edit ? 'edit' : kind === RELATION_KINDS.reaction ? 'reaction' : 'unknown',
+    seq: boundCount(seq), sender: boundId(sender), messageId: boundId(messageId),
+  }
 }
 
 /**
@@ -146,11 +157,11 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
 /** @internal Ignores `system`, which the cluster cannot check inside a ciphertext. */
 export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'mentions' | 'relation'> {
   const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } = fromBinary(pb.MessageBodySchema, bytes)
-  if (relation) return { text, uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
-  return {
-    text, custom: parseCustom(custom), uris: attachmentUris.slice(0, ATTACHMENTS_MAX), attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo),
+  if (relation) return { text: boundText(text), uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
+  return boundContent({
+    text, custom: parseCustom(custom), uris: attachmentUris, attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo),
     mentions: sanitizeMentions(mentions), thread: Number(thread) || undefined,
-  }
+  })
 }
 
 function toProtoChange(tag: bigint, op: MessageOp): MessageInitShape<typeof pb.ChangeMessageSchema> {
@@ -161,7 +172,29 @@ function toProtoChange(tag: bigint, op: MessageOp): MessageInitShape<typeof pb.C
   }
 }
 
+/** An empty message has two bytes, and takes a kilobyte once it is decoded. So they are counted first. */
+function checkFrameSize(bytes: Uint8Array): void {
+  if (bytes.length > FRAME_BYTES_MAX) throw new RangeError(`frame of ${bytes.length} bytes exceeds the limit`)
+  const frame = new BinaryReader(bytes)
+  let items = 0
+  while (frame.pos < frame.len) {
+    const [number, type] = frame.tag()
+    if (!pb.ServerFrameSchema.fields.some((field) => field.number === number)) {
+      frame.skip(type, number)
+      continue
+    }
+    const content = new BinaryReader(frame.bytes())
+    while (content.pos < content.len) {
+      content.skip(content.tag()[1])
+      items += 1
+      if (items > FRAME_ITEMS_MAX) throw new RangeError(`frame has more than ${FRAME_ITEMS_MAX} items`)
+    }
+  }
+}
+
+/** Throws if the frame is malformed or too large, which only a node can cause. */
 export function decode(bytes: Uint8Array): ServerFrame {
+  checkFrameSize(bytes)
   const { frame } = fromBinary(pb.ServerFrameSchema, bytes)
   switch (frame.case) {
     case 'welcome': {
@@ -174,33 +207,33 @@ export function decode(bytes: Uint8Array): ServerFrame {
     case 'channelHeads': return { type: 'channelHeads', heads: frame.value.heads.map(decodeChannelHead) }
     case 'status': {
       const { conversation, delivered, read } = frame.value
-      const unreadable = frame.value.unreadable.map(({ first, last }) => ({ first: Number(first), last: Number(last) }))
-      return { type: 'status', conversation: toHex(conversation), delivered: Number(delivered), read: Number(read), unreadable }
+      const unreadable = boundRanges(frame.value.unreadable)
+      return { type: 'status', conversation: toHex(conversation), delivered: boundCount(delivered), read: boundCount(read), unreadable }
     }
     case 'confirmed': {
       const { tag, conversation, read, problem } = frame.value
-      return { type: 'confirmed', tag: Number(tag), conversation: toHex(conversation), read: Number(read), ...optionalProblem(problem) }
+      return { type: 'confirmed', tag: boundCount(tag), conversation: toHex(conversation), read: boundCount(read), ...optionalProblem(problem) }
     }
     case 'historyPage': {
       const { tag, messages, expired, lastSeq, problem } = frame.value
-      const page = { messages: messages.map(message), expired: Number(expired), last: Number(lastSeq) }
-      return { type: 'page', tag: Number(tag), ...page, ...optionalProblem(problem) }
+      const page = { messages: messages.map(message), expired: boundCount(expired), last: boundCount(lastSeq) }
+      return { type: 'page', tag: boundCount(tag), ...page, ...optionalProblem(problem) }
     }
-    case 'changed': return { type: 'changed', tag: Number(frame.value.tag), ...optionalProblem(frame.value.problem) }
+    case 'changed': return { type: 'changed', tag: boundCount(frame.value.tag), ...optionalProblem(frame.value.problem) }
     case 'changes': return { type: 'changes', changes: frame.value.changes.map(change) }
-    case 'changesConfirmed': return { type: 'changesConfirmed', tag: Number(frame.value.tag) }
-    case 'typing': return { type: 'typing', conversation: toHex(frame.value.conversation), user: frame.value.user, on: frame.value.on }
+    case 'changesConfirmed': return { type: 'changesConfirmed', tag: boundCount(frame.value.tag) }
+    case 'typing': return { type: 'typing', conversation: toHex(frame.value.conversation), user: boundId(frame.value.user), on: frame.value.on }
     case 'presence': return { type: 'presence', users: frame.value.users.map(decodePresence) }
     case 'partial': {
       const { conversation, user, messageId, text } = frame.value
-      return { type: 'partial', partial: { conversation: toHex(conversation), sender: user, messageId, text } }
+      return { type: 'partial', partial: { conversation: toHex(conversation), sender: boundId(user), messageId: boundId(messageId), text: boundText(text) } }
     }
     case 'newGroup': return { type: 'newGroup', conversation: toHex(frame.value.conversation) }
     case 'left': return { type: 'left', conversation: toHex(frame.value.conversation) }
     case 'resume': return { type: 'resume', token: frame.value.token }
     case 'goAway': return { type: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
     case 'nodes': return { type: 'nodes', nodes: frame.value.addresses }
-    case 'pong': return { type: 'pong', tag: Number(frame.value.tag) }
+    case 'pong': return { type: 'pong', tag: boundCount(frame.value.tag) }
     case 'problem': return { type: 'problem', problem: problem(frame.value) }
     default: return { type: 'other' }
   }
@@ -209,9 +242,9 @@ export function decode(bytes: Uint8Array): ServerFrame {
 function decodeSent({ tag, result }: pb.Sent): ServerFrame {
   if (result.case === 'stored') {
     const { seq, atMs, order } = result.value
-    return { type: 'sent', tag: Number(tag), stored: { seq: Number(seq), at: Number(atMs), order: Number(order) } }
+    return { type: 'sent', tag: boundCount(tag), stored: { seq: boundCount(seq), at: boundTime(atMs), order: boundCount(order) } }
   }
-  return { type: 'sent', tag: Number(tag), ...optionalProblem(result.value) }
+  return { type: 'sent', tag: boundCount(tag), ...optionalProblem(result.value) }
 }
 
 function optionalProblem(error: pb.Problem | undefined): { problem?: Problem } {
@@ -219,44 +252,47 @@ function optionalProblem(error: pb.Problem | undefined): { problem?: Problem } {
 }
 
 function problem({ code, detail, retryable, retryAfterMs, unknown, expected }: pb.Problem): Problem {
-  return { code, detail, retryable, retryAfter: Number(retryAfterMs), unknown, expected: Number(expected) }
+  return { code, detail: boundText(detail), retryable, retryAfter: boundCount(retryAfterMs, TIMER_MS_MAX), unknown, expected: boundCount(expected) }
 }
 
 function decodeChannelHead({ conversation, group, lastSeq, lastChange, read }: pb.ChannelHead): ChannelHead {
-  return { conversation: toHex(conversation), group, last: Number(lastSeq), lastChange: Number(lastChange), read: Number(read) }
+  return {
+    conversation: checkConversationId(toHex(conversation)), group: boundId(group),
+    last: boundCount(lastSeq), lastChange: boundCount(lastChange), read: boundCount(read),
+  }
 }
 
 function decodePresence({ user, online, lastSeenMs, problem }: pb.UserPresence): Presence {
-  return { user, online, lastSeen: Number(lastSeenMs), allowed: problem === '' }
+  return { user: boundId(user), online, lastSeen: boundTime(lastSeenMs), allowed: problem === '' }
 }
 
 function message(from: pb.Message): Message {
   const { body, state } = from
-  return {
+  return boundMessage({
     conversation: toHex(from.conversation), seq: Number(from.seq), sender: from.sender,
     peer: from.group ? { kind: 'group', name: from.group } : { kind: 'direct', name: from.receiver },
     messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
     attachments: fromProtoAttachments(body?.attachments), custom: parseCustom(body?.custom), system: body?.system || undefined,
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
     mentions: sanitizeMentions(body?.mentions), thread: Number(body?.thread) || undefined, replyCount: Number(state?.replies) || undefined,
-    reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
+    reactions: state?.reactions ?? [],
     chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
     ...(body?.sealed?.silent && { silent: true }),
-  }
+  })
 }
 
 function formatDeviceId(device: bigint): string { return device.toString(16).padStart(16, '0') }
 
 function sealed({ epoch, content }: pb.Sealed): EncryptedPayload {
-  if (content.case !== 'handshake') return { epoch: Number(epoch), message: content.value ?? new Uint8Array() }
+  if (content.case !== 'handshake') return { epoch: boundCount(epoch), message: content.value ?? new Uint8Array() }
   const { commit, welcome, groupInfo, change } = content.value
-  return { epoch: Number(epoch), handshake: { commit, welcome, groupInfo, change: Number(change) } }
+  return { epoch: boundCount(epoch), handshake: { commit, welcome, groupInfo, change: boundCount(change) } }
 }
 
 function change(from: pb.Change): Change {
   return {
-    conversation: toHex(from.conversation), number: Number(from.number), after: Number(from.after),
-    by: from.by, at: Number(from.atMs), what: decodeChangeKind(from.kind?.kind),
+    conversation: checkConversationId(toHex(from.conversation)), number: boundCount(from.number), after: boundCount(from.after),
+    by: boundId(from.by), at: boundTime(from.atMs), what: decodeChangeKind(from.kind?.kind),
   }
 }
 
@@ -265,18 +301,18 @@ function decodeChangeKind(what: pb.ChangeKind['kind'] | undefined): Change['what
     case 'edited': {
       const { seq, text, metadata } = what.value
       return {
-        kind: 'edited', seq: Number(seq), ...(text !== undefined && { text }),
+        kind: 'edited', seq: boundCount(seq), ...(text !== undefined && { text: boundText(text) }),
         ...(metadata?.custom !== undefined && { custom: parseCustom(metadata.custom) ?? null }),
         ...(metadata?.setsMentions && { mentions: sanitizeMentions(metadata.mentions) ?? [] }),
       }
     }
-    case 'deleted': return { kind: 'deleted', seq: Number(what.value) }
-    case 'reacted': return { kind: 'reacted', seq: Number(what.value.seq), text: what.value.reaction }
-    case 'renamed': return { kind: 'renamed', name: what.value }
-    case 'roleSet': return { kind: 'role', member: what.value.member, role: what.value.role }
-    case 'added': return { kind: 'added', members: what.value.members }
-    case 'removed': return { kind: 'removed', member: what.value.member }
-    case 'retentionSet': return { kind: 'retention', seconds: Number(what.value.seconds) }
+    case 'deleted': return { kind: 'deleted', seq: boundCount(what.value) }
+    case 'reacted': return { kind: 'reacted', seq: boundCount(what.value.seq), text: boundName(what.value.reaction) }
+    case 'renamed': return { kind: 'renamed', name: boundName(what.value) }
+    case 'roleSet': return { kind: 'role', member: boundId(what.value.member), role: what.value.role }
+    case 'added': return { kind: 'added', members: what.value.members.slice(0, MEMBERS_MAX).map(boundId) }
+    case 'removed': return { kind: 'removed', member: boundId(what.value.member) }
+    case 'retentionSet': return { kind: 'retention', seconds: boundCount(what.value.seconds) }
     default: return { kind: 'unknown' }
   }
 }

@@ -1,9 +1,11 @@
 // The REST routes of the key backup (docs/reference/rest-api.md).
 
-import { SynodError } from '../errors.js'
+import { invalidResponse, SynodError } from '../errors.js'
 import type { RestClient } from '../rest.js'
 
 const PATH = '/v1/users/me/key-backup'
+/** The cluster's limit for one request or page. */
+export const BATCH_ENTRIES_MAX = 500
 
 export interface BackupSummary { keyId: string; entries: number }
 /** `data` is in base64. */
@@ -27,9 +29,15 @@ export class BackupApi {
     await this.rest.call('PATCH', `${PATH}/entries`, { keyId, put, delete: remove })
   }
 
-  entries(prefix: string, after: string, limit?: number): Promise<EntryPage> {
+  /** Whether the user has a backup with this entry. */
+  async has(id: string): Promise<boolean> { return (await this.entries(id, '', 1).catch(ignoreNotFound))?.entries[0]?.id === id }
+
+  async entries(prefix: string, after: string, limit?: number): Promise<EntryPage> {
     const query = new URLSearchParams({ prefix, ...(after && { after }), ...(limit && { limit: String(limit) }) })
-    return this.rest.call('GET', `${PATH}/entries?${query}`)
+    const page = await this.rest.call<EntryPage | null>('GET', `${PATH}/entries?${query}`)
+    // Each entry costs a decryption and a write.
+    if (!Array.isArray(page?.entries) || page.entries.length > BATCH_ENTRIES_MAX) throw invalidResponse()
+    return page
   }
 }
 

@@ -2,13 +2,13 @@
 
 import { createDecipheriv, hkdfSync } from 'node:crypto'
 import { expect, test } from 'vitest'
-import { deriveKeys, EntryCipher, formatRecoveryKey } from './crypto.js'
+import { deriveKeys, EntryCipher, formatSecret } from './crypto.js'
 
 const BYTES = Uint8Array.from({ length: 20 }, (_, at) => at)
 const KEY = '000G-40R4-0M30-E209-185G-R38E-1W81-24GK'
 
 test('the test vector holds, however the key is typed', async () => {
-  expect(formatRecoveryKey(BYTES)).toBe(KEY)
+  expect(formatSecret(BYTES)).toBe(KEY)
   for (const typed of [KEY, ' oOog 40r4 0m30e209-i85g-r38e-Lw81-24gk\n']) expect((await deriveKeys(typed)).keyId).toBe('d332595e910e1b80d2eef3da7a169ec1')
   for (const typed of ['', KEY.slice(1), `${KEY}0`, KEY.replace('G', 'U')]) await expect(deriveKeys(typed)).rejects.toMatchObject({ field: 'recoveryKey' })
 })

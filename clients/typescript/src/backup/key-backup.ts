@@ -5,7 +5,7 @@ import { localProblem, SynodError } from '../errors.js'
 import { LiveQuery, type ChangeSource } from '../observable.js'
 import type { KeyBackup, KeyBackupStatus } from '../types.js'
 import { BackupApi, type BackupRest } from './api.js'
-import { deriveKeys, generateRecoveryKey } from './crypto.js'
+import { deriveKeys, generateSecret, RECOVERY_KEY } from './crypto.js'
 import type { BackupState } from './queue.js'
 import type { BackupStore } from './store.js'
 
@@ -83,7 +83,7 @@ export function keyBackup({ source, store, rest, requireUser, onChanged, syncNow
 
   async function create(replaces: string | undefined): Promise<string> {
     const user = requireUser()
-    const recoveryKey = generateRecoveryKey()
+    const recoveryKey = generateSecret(RECOVERY_KEY)
     const keys = await deriveKeys(recoveryKey)
     // The keys are stored last: a device must not rely on a backup whose recovery key nobody received.
     await api.create(keys.keyId, replaces).catch((error: unknown) => {

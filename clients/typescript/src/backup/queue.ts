@@ -9,7 +9,9 @@ import type { BackupKeys } from './crypto.js'
 
 /** The cluster's limit. */
 const ENTRY_ID_BYTES_MAX = 160
-export const CONTACT_PREFIX = 'v/'
+export const CONTACT_PREFIX = 'i/'
+/** Of the verifications of version 0.1, which are only read. */
+export const LEGACY_CONTACT_PREFIX = 'v/'
 /** No user id contains a space. */
 const HASHED_CONTACT_PREFIX = `${CONTACT_PREFIX} `
 

@@ -9,7 +9,9 @@ import type { ConversationId } from '../ids.js'
 import { putMessage, refreshConversation } from '../message-store.js'
 import { isUndecrypted, type Message } from '../records.js'
 import { ALL_KEYS, CHUNK_ROWS, keyOf, type Plaintext, type Position, type RunTransaction, type Tables } from '../tables.js'
-import { refreshPauses, type Contact } from '../verification.js'
+import { mergeContact, refreshAllWarnings } from '../verification/store.js'
+import type { Contact } from '../verification/trust.js'
+import { BATCH_ENTRIES_MAX } from './api.js'
 import type { BackupKeys } from './crypto.js'
 import type { EntryContent } from './entries.js'
 import {
@@ -17,12 +19,10 @@ import {
   updateActiveBackup, type ActiveBackup, type BackupState, type QueuedEntry, type Restore,
 } from './queue.js'
 
-/** The cluster's limits for one request. */
-const BATCH_ENTRIES_MAX = 500
+/** The cluster's limit for one request. */
 const BATCH_BYTES_MAX = 256 * 1024
-/** Upper bound on what an entry adds to its body: the sender, the message id, the nonce and the tag. */
+/** Upper bound on what an entry adds to its body: the sender, the message id, the nonce and the tag. A contact fits in it. */
 const ENTRY_OVERHEAD_BYTES = 512
-const SIGNATURE_KEY_BYTES = 34
 const DAMAGED_IDS_MAX = 1_000
 
 /** A queued upload. `content` is undefined if its source is gone. */
@@ -82,7 +82,10 @@ export class BackupStore {
     return this.#step(keyId, async (tx, { backlogBefore = '' }) => {
       const rows = await tx.plaintexts.getAll({ from: '', to: backlogBefore }, CHUNK_ROWS)
       for (const row of rows) if (row.backedUpTo !== keyId) await queuePut(tx, messageEntryId(row))
-      if (!rows[0]) for (const { user } of await tx.contacts.getAll()) await queuePut(tx, contactEntryId(user))
+      for (const { user, changedAt, outdated } of rows[0] ? [] : await tx.contacts.getAll()) {
+        // The own row of a device that is not approved has nothing to back up.
+        if (changedAt > 0 || outdated) await queuePut(tx, contactEntryId(user))
+      }
       await updateActiveBackup(tx, (state) => ({ ...state, backlogBefore: rows[0] && keyOf(rows[0]) }))
     })
   }
@@ -104,7 +107,7 @@ export class BackupStore {
       for (const entry of await tx.backupQueue.getAll(queued('put'), BATCH_ENTRIES_MAX)) {
         const position = parseMessageEntryId(entry.id)
         const content = await (position ? tx.plaintexts.get(keyOf(position)) : findContact(tx, entry.id))
-        if (content) bytes += ENTRY_OVERHEAD_BYTES + ('body' in content ? content.body.length : content.keys.length * SIGNATURE_KEY_BYTES)
+        if (content) bytes += ENTRY_OVERHEAD_BYTES + ('body' in content ? content.body.length : 0)
         if (bytes > BATCH_BYTES_MAX && uploads.length > 0) break
         uploads.push({ ...entry, content })
       }
@@ -125,11 +128,11 @@ export class BackupStore {
       let hasContactChanged = false
       for (const { id, content } of downloads) {
         if (!content) await countDamaged(tx, id)
-        else if ('user' in content) hasContactChanged = (await mergeContact(tx, content)) || hasContactChanged
+        else if ('user' in content) hasContactChanged = (await mergeContact(tx, me, content)) || hasContactChanged
         else if (await addPlaintext(tx, { ...content, backedUpTo: keyId })) filled.add(content.conversation)
       }
       for (const id of filled) await refreshConversation(tx, id, me)
-      if (hasContactChanged) await refreshPauses(tx)
+      if (hasContactChanged) await refreshAllWarnings(tx)
       if (restore) await updateActiveBackup(tx, (state) => ({ ...state, restore }))
       return hasContactChanged
     })) ?? false
@@ -197,14 +200,6 @@ async function countDamaged(tx: Tables, id: string): Promise<void> {
 async function findContact(tx: Tables, entryId: string): Promise<Contact | undefined> {
   if (!isHashedContactId(entryId)) return tx.contacts.get(entryId.slice(CONTACT_PREFIX.length))
   return (await tx.contacts.getAll()).find(({ user }) => contactEntryId(user) === entryId)
-}
-
-/** Keeps the later version, here and in the backup. Returns whether the local one changed. */
-async function mergeContact(tx: Tables, contact: Contact): Promise<boolean> {
-  const changedAt = (await tx.contacts.get(contact.user))?.changedAt ?? -1
-  if (changedAt > contact.changedAt) await queuePut(tx, contactEntryId(contact.user))
-  if (changedAt < contact.changedAt) await tx.contacts.put(contact)
-  return changedAt < contact.changedAt
 }
 
 /** Returns whether the message is stored and was undecrypted. */

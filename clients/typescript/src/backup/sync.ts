@@ -6,7 +6,7 @@ import { ALL_KEYS, keyOf } from '../tables.js'
 import { BackupApi, type BackupRest, type EntryPage } from './api.js'
 import { EntryCipher } from './crypto.js'
 import { decodeEntry, encodeEntry } from './entries.js'
-import { CONTACT_PREFIX, messageEntryId, type ActiveBackup, type Restore } from './queue.js'
+import { CONTACT_PREFIX, contactEntryId, LEGACY_CONTACT_PREFIX, messageEntryId, type ActiveBackup, type Restore } from './queue.js'
 import type { BackupStore, Download } from './store.js'
 
 /** Delay after a change, so that a burst of messages takes one request. */
@@ -164,10 +164,12 @@ export class BackupSync {
 
   /** Downloads the contacts. It precedes uploads, so that an older version does not overwrite a newer one. */
   async #check(keyId: string, cipher: EntryCipher): Promise<void> {
-    for (let after: string | null = ''; after !== null && !this.#isStopped;) {
-      const page = await this.#api.entries(CONTACT_PREFIX, after)
-      if (await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))) this.listener.onContactsChanged()
-      after = nextAfter(page, after)
+    for (const prefix of [CONTACT_PREFIX, LEGACY_CONTACT_PREFIX]) {
+      for (let after: string | null = ''; after !== null && !this.#isStopped;) {
+        const page = await this.#api.entries(prefix, after)
+        if (await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))) this.listener.onContactsChanged()
+        after = nextAfter(page, after)
+      }
     }
     this.#checkAt = Date.now() + CHECK_INTERVAL_MS
   }
@@ -203,7 +205,11 @@ export class BackupSync {
   async #sendUploads(keyId: string, cipher: EntryCipher): Promise<boolean> {
     const uploads = this.#upload.isDue ? await this.store.nextUploads() : []
     if (uploads.length === 0) return false
-    const encrypting = uploads.flatMap(({ id, content }) => (content ? cipher.encrypt(id, encodeEntry(content)).then((data) => ({ id, data })) : []))
+    const encrypting = uploads.flatMap(({ id: queuedId, content }) => {
+      if (!content) return []
+      const id = 'user' in content ? contactEntryId(content.user) : queuedId // Version 0.1 queued a contact under another id.
+      return cipher.encrypt(id, encodeEntry(content)).then((data) => ({ id, data }))
+    })
     try {
       if (encrypting.length > 0) await this.#api.update(keyId, await Promise.all(encrypting), [])
     } catch (error) {

@@ -16,8 +16,11 @@ const ID = {
 }
 const [VIDEO_TRACK, AUDIO_TRACK] = [1, 2]
 const KEY_FRAME = 0x80
-/** A day of recording has fewer. It bounds the work that a hostile file causes. */
-const CLUSTERS_MAX = 100_000
+/** RFC 8794, section 7.2. */
+const NUMBER_BYTES_MAX = 8
+/** Hours of recording have fewer. They bound the work that a hostile file causes. */
+const CLUSTERS_MAX = 10_000
+const ELEMENTS_MAX = 1_000_000
 
 type Bytes = Uint8Array<ArrayBuffer>
 /** Offsets in the file. `end` is infinite if the size is unknown. */
@@ -47,18 +50,19 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
   let indexedTrack = 0
   let scaleNs = 1_000_000
   let duration = 0
+  const reader = new ElementReader(bytes)
   const numberIn = (parent: Element, id: number) => {
-    const found = findChild(bytes, parent, id)
+    const found = reader.findChild(parent, id)
     return found && readNumber(bytes, found.body, found.end)
   }
-  for (const element of elements(bytes, readElement(bytes, header.end)!.body, bytes.length)) {
+  for (const element of reader.elements(readElement(bytes, header.end)!.body, bytes.length)) {
     const cluster = clusters.at(-1)
     if (element.id === ID.info) {
       scaleNs = numberIn(element, ID.timestampScale) ?? scaleNs
     } else if (element.id === ID.tracks) {
       if (tracks) return undefined
       tracks = element
-      for (const entry of elements(bytes, element.body, element.end)) {
+      for (const entry of reader.elements(element.body, element.end)) {
         if (entry.id !== ID.trackEntry) continue
         const [track, type] = [numberIn(entry, ID.trackNumber) ?? 0, numberIn(entry, ID.trackType) ?? 0]
         // A block has one byte for the number of its track, in every recorder.
@@ -72,19 +76,19 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       cluster.time = readNumber(bytes, element.body, element.end)
     } else if (cluster && (element.id === ID.simpleBlock || element.id === ID.blockGroup)) {
       const isSimple = element.id === ID.simpleBlock
-      const block = isSimple ? element : findChild(bytes, element, ID.block)
+      const block = isSimple ? element : reader.findChild(element, ID.block)
       if (!block || block.end - block.body < 4) return undefined
       // A block starts with its track, a signed time relative to the cluster, and flags.
       const [track, flagsAt] = [bytes[block.body]! & 0x7f, block.body + 3]
       const time = cluster.time + ((readNumber(bytes, block.body + 1, flagsAt) << 16) >> 16)
       if (isSimple && trackTypes.get(track) === AUDIO_TRACK) bytes[flagsAt]! |= KEY_FRAME
-      const isKey = isSimple ? bytes[flagsAt]! & KEY_FRAME : !findChild(bytes, element, ID.referenceBlock)
+      const isKey = isSimple ? bytes[flagsAt]! & KEY_FRAME : !reader.findChild(element, ID.referenceBlock)
       if (isKey && track === indexedTrack) cluster.keyTime ??= Math.max(0, time)
       duration = Math.max(duration, time + 1)
       cluster.end = element.end
     }
   }
-  if (!tracks || duration === 0) return undefined
+  if (!tracks || duration === 0 || reader.isExhausted) return undefined
 
   const durationBytes = new Uint8Array(8)
   new DataView(durationBytes.buffer).setFloat64(0, duration)
@@ -103,19 +107,29 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
   return [bytes.subarray(0, header.end), ...encode(ID.segment, [...head, ...cues, ...filled.flatMap(({ parts }) => parts)])]
 }
 
-/** Lists the elements in a range, up to the first that is cut off. A cluster is followed by its children. */
-function* elements(bytes: Bytes, from: number, to: number): Generator<Element> {
-  for (let element = readElement(bytes, from); element && element.body <= to;) {
-    const next = element.id === ID.cluster ? element.body : element.end
-    if (next > to) return
-    yield element
-    element = readElement(bytes, next)
-  }
-}
+/** Reads at most `ELEMENTS_MAX` elements of a file. */
+class ElementReader {
+  #count = 0
 
-function findChild(bytes: Bytes, { body, end }: Element, id: number): Element | undefined {
-  for (const child of elements(bytes, body, end)) if (child.id === id) return child
-  return undefined
+  constructor(private readonly bytes: Bytes) {}
+
+  get isExhausted(): boolean { return this.#count >= ELEMENTS_MAX }
+
+  /** Lists the elements in a range, up to the first that is cut off. A cluster is followed by its children. */
+  *elements(from: number, to: number): Generator<Element> {
+    for (let element = readElement(this.bytes, from); element && element.body <= to && !this.isExhausted;) {
+      const next = element.id === ID.cluster ? element.body : element.end
+      if (next > to) return
+      this.#count += 1
+      yield element
+      element = readElement(this.bytes, next)
+    }
+  }
+
+  findChild({ body, end }: Element, id: number): Element | undefined {
+    for (const child of this.elements(body, end)) if (child.id === id) return child
+    return undefined
+  }
 }
 
 function readElement(bytes: Bytes, start: number): Element | undefined {
@@ -133,14 +147,23 @@ function readElement(bytes: Bytes, start: number): Element | undefined {
 
 function readNumber(bytes: Bytes, from: number, to: number, high = 0): number {
   let value = high
-  for (let at = from; at < to; at += 1) value = value * 256 + bytes[at]!
+  for (let at = from; at < Math.min(to, from + NUMBER_BYTES_MAX); at += 1) value = value * 256 + bytes[at]!
   return value
 }
 
 const lengthOf = (parts: Bytes[]) => parts.reduce((sum, { length }) => sum + length, 0)
-const concat = (parts: Bytes[]): Bytes => Uint8Array.from(parts.flatMap((part) => [...part]))
-const bigEndian = (value: number, width: number): Bytes => Uint8Array.from({ length: width }, (_, at) => Math.floor(value / 256 ** (width - 1 - at)) % 256)
+const bigEndian = (value: number, width: number): Bytes => new Uint8Array(width).map((_, at) => Math.floor(value / 256 ** (width - 1 - at)) % 256)
 const encodeNumber = (id: number, value: number) => encode(id, [bigEndian(value, 6)])
+
+function concat(parts: Bytes[]): Bytes {
+  const joined = new Uint8Array(lengthOf(parts))
+  let at = 0
+  for (const part of parts) {
+    joined.set(part, at)
+    at += part.length
+  }
+  return joined
+}
 
 function encode(id: number, body: Bytes[]): Bytes[] {
   return [concat([bigEndian(id, 4 - (Math.clz32(id) >> 3)), Uint8Array.of(1), bigEndian(lengthOf(body), 7)]), ...body]

@@ -18,7 +18,7 @@ export function groupIdOf(id: ConversationId, base: number): Uint8Array {
 export function baseOf(id: ConversationId, groupId: Uint8Array): number | undefined {
   const hex = toHex(groupId)
   const base = parseInt(hex.slice(id.length) || '0', 16)
-  return hex === toHex(groupIdOf(id, base)) ? base : undefined
+  return Number.isSafeInteger(base) && hex === toHex(groupIdOf(id, base)) ? base : undefined
 }
 
 /** The current epoch of a group, as the conversation counts it. */

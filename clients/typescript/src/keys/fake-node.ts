@@ -36,6 +36,9 @@ export class FakeNode {
     return connection
   }
 
+  /** Sends a frame to every connection, as a node that lies could. */
+  broadcast(frame: ServerFrame): void { for (const connection of this.#connections.keys()) this.#push(connection, frame) }
+
   #push(connection: Connection, frame: ServerFrame): void {
     const copy = structuredClone(frame)
     setTimeout(() => connection.onFrame(copy))

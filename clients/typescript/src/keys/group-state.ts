@@ -10,6 +10,7 @@ import { decodeUtf8 } from '../utf8.js'
 import { decodeBody, encodeBody } from '../wire.js'
 import { epochOf } from './epoch.js'
 import { parseIdentity, type DeviceKey, type DeviceIdentity } from './identity.js'
+import { checkHandshake, ensure, isOversized, LEAVES_MAX, MlsLimitError } from './limits.js'
 import type { CommitBundle, Group, VerifiedPackage, OwnKeyPackage, Signer } from './mls.js'
 
 export type Mls = typeof import('./mls.js')
@@ -31,7 +32,7 @@ interface PendingHandshake { kind: 'found' | 'join' | 'change'; epoch: number; i
 interface RetiredGroup { since: number; group: Group }
 
 /**
- * What a handshake did: `welcomed` used up this device's key package, `invalid` broke the group.
+ * What a handshake did: `welcomed` used up this device's newest key package, `invalid` broke the group.
  */
 export type HandshakeResult = 'applied' | 'welcomed' | 'invalid'
 
@@ -47,7 +48,7 @@ interface GroupMetadata {
   change: number
   /** Published devices with their signature keys, by user. */
   published: ReadonlyMap<string, string[]>
-  /** Sequence number of the earliest handshake seen, or 0. Plaintext after it is rejected. */
+  /** Sequence number of the earliest handshake or encrypted message seen, or 0. Plaintext after it is rejected. */
   sealedFrom: number
   /**
    * Encrypted messages up to here are processed: their plaintext is stored and their keys deleted.
@@ -67,13 +68,21 @@ interface GroupMetadata {
 /** A conversation's stored keys. `next` is the state once the pending handshake is accepted. */
 export interface StoredGroup { id: ConversationId; note: GroupMetadata; group?: Group; next?: Group }
 /** The device's signature key and key packages, newest last. */
-export interface StoredIdentity { id: ''; signer: Signer; packages: OwnKeyPackage[]; published: boolean }
+export interface StoredIdentity {
+  id: ''; signer: Signer; packages: OwnKeyPackage[]; published: boolean
+  /** Identifies the cross-signing extension of the newest package. */
+  crossSigning?: string | undefined
+  /** The user's identity key in the newest package, and in the last one that was published. */
+  identityKey?: string | undefined
+  publishedIdentityKey?: string | undefined
+}
 
 const INITIAL_METADATA: GroupMetadata = { [MEMBERSHIP]: 'unknown', since: 0, members: [], change: 0, published: new Map(), sealedFrom: 0, heard: 0, retired: [] }
 /** Up to this size, every commit checks the devices of all members, at one request per member. */
 const SMALL_GROUP_MEMBERS_MAX = 32
 const PAST_EPOCHS = 3
 
+interface ExternalJoin { next: Group; commit: CommitBundle }
 interface Leaf { at: number; owner: DeviceKey | undefined; key: string }
 
 const keyOf = ({ device, key }: DeviceKey): string => `${device}/${toHex(key)}`
@@ -93,7 +102,7 @@ export function devicesOf(row: StoredGroup | undefined): DeviceKey[] {
 }
 
 /**
- * Discards the keys of a rewritten history. Any node can claim a rewrite, so what announces new devices
+ * Discards the keys of a rewritten history or an ended session. Any node can claim either, so what announces new devices
  * and exposes inserted plaintext stays.
  */
 export function withoutHistory({ id, note: { knownKeys, sealedFrom } }: StoredGroup): StoredGroup {
@@ -107,6 +116,8 @@ export class MlsGroupState {
   #metadata: GroupMetadata
   #group: Group | undefined
   #next: Group | undefined
+  /** The results of `computeJoin`, by GroupInfo. A join makes new keys, so it outlasts the key package. */
+  readonly #joins = new WeakMap<Uint8Array, ExternalJoin | undefined>()
   /** The application requested encryption: no more plaintext is sent. */
   wanted = false
 
@@ -115,6 +126,16 @@ export class MlsGroupState {
     this.#metadata = { ...INITIAL_METADATA, ...row?.note }
     this.#group = row?.group
     this.#next = row?.next
+    this.#discardOversized()
+  }
+
+  /** Version 0.1 stored trees and handshakes of any size. */
+  #discardOversized(): void {
+    const isTooWide = (group: Group | undefined) => group !== undefined && group.ratchetTree.length >= 2 * LEAVES_MAX
+    const { step, retired } = this.#metadata
+    if (step && (isOversized(step.handshake) || !Number.isSafeInteger(step.epoch) || isTooWide(this.#next))) this.discardHandshake()
+    if (isTooWide(this.#group)) this.#leave()
+    this.#update({ retired: retired.filter(({ group }) => !isTooWide(group)) })
   }
 
   get row(): StoredGroup {
@@ -132,6 +153,7 @@ export class MlsGroupState {
 
   /** Marks an encrypted message as processed. Returns whether it was new. */
   markProcessed(seq: number): boolean {
+    this.recordEncryptedSeq(seq)
     const isNew = seq > this.#metadata.heard
     if (isNew) this.#update({ heard: seq })
     return isNew
@@ -159,18 +181,24 @@ export class MlsGroupState {
     for (const item of devices) published.set(item.user, [...(published.get(item.user) ?? []), keyOf(item)])
     this.#update({ members, published })
   }
+  /** Makes the next commit check the devices of `user` again, even in a large group. */
+  forgetPublished(user: string): void { this.updateRoster(this.#metadata.members, [], [user]) }
   get lastChange(): number { return this.#metadata.change }
   advanceLastChange(change: number): void { this.#update({ change: Math.max(this.#metadata.change, change) }) }
 
   applyMembershipChange(users: string[], areMembers: boolean, change: number): void {
     const { members } = this.#metadata
-    if (change <= this.#metadata.change) return
+    // The members of a direct conversation follow from its id.
+    if (change <= this.#metadata.change || this.peer?.kind === 'direct') return
     const others = members.filter((member) => !users.includes(member))
     // An empty list means that the roster is still unknown.
     this.#update({ change, members: areMembers && members.length > 0 ? [...others, ...users] : others })
   }
 
-  #isMember(user: string): boolean { return user === this.me.user || this.#metadata.members.includes(user) }
+  #isMember(user: string): boolean {
+    const { peer, members } = this.#metadata
+    return user === this.me.user || (peer?.kind === 'direct' ? user === peer.name : members.includes(user))
+  }
 
   #leaves(): Leaf[] { return leavesOf(this.#group) }
 
@@ -252,28 +280,47 @@ export class MlsGroupState {
     })
   }
 
+  /** The slow part of `join`. It changes no stored state, so it can run ahead, beside other calls. */
+  async computeJoin(own: OwnKeyPackage, groupInfo: Uint8Array): Promise<ExternalJoin | undefined> {
+    if (this.#joins.has(groupInfo)) return this.#joins.get(groupInfo)
+    const joined = await (await this.mls()).joinByExternalCommit(this.id, groupInfo, own).catch(() => undefined)
+    this.#joins.set(groupInfo, joined)
+    return joined
+  }
+
   /**
    * Prepares an external commit from the cluster's GroupInfo of `epoch`. If that is unusable, a
    * reset is needed instead.
    */
   async join(own: OwnKeyPackage, epoch: number, groupInfo: Uint8Array): Promise<void> {
-    const mls = await this.mls()
-    const joined = await mls.joinByExternalCommit(this.id, groupInfo, own).catch(() => undefined)
-    if (!joined || epochOf(this.id, joined.next) !== epoch + 1) return this.#update({ resetIn: epoch })
+    const joined = await this.computeJoin(own, groupInfo)
+    this.#joins.delete(groupInfo)
+    if (!joined || isOversized(joined.commit) || epochOf(this.id, joined.next) !== epoch + 1) return this.#update({ resetIn: epoch })
     this.#group = undefined
     // The leaves are unverified. Clearing the roster forces a fetch right after the join.
     if (this.#metadata.peer?.kind === 'group') this.#update({ members: [] })
     await this.#queueHandshake('join', epoch, joined.next, joined.commit)
   }
 
-  /** Prepares a commit that removes unauthorized leaves and adds these devices. */
+  /** Prepares a commit that removes unauthorized leaves and adds these devices. If the tree allows no commit, a reset is needed instead. */
   async commit(own: OwnKeyPackage, offers: VerifiedPackage[]): Promise<void> {
     if (!this.#group) return
-    const { next, commit } = await (await this.mls()).prepareCommit(this.#group, this.unauthorizedLeaves(), this.#packagesToAdd(own, offers))
-    await this.#queueHandshake('change', this.epoch, next, commit)
+    const mls = await this.mls()
+    try {
+      const { next, commit } = await mls.prepareCommit(this.#group, this.unauthorizedLeaves(), this.#packagesToAdd(own, offers))
+      await this.#queueHandshake('change', this.epoch, next, commit)
+    } catch (error) {
+      if (error instanceof MlsLimitError) throw error
+      // Only a device that encrypts to a key in the tree finds out that it is unusable.
+      this.#update({ resetIn: this.epoch })
+      this.#retire()
+    }
   }
 
   async #queueHandshake(kind: PendingHandshake['kind'], epoch: number, next: Group, commit: CommitBundle): Promise<void> {
+    // A stored handshake that no frame can carry would end every connection.
+    checkHandshake(commit)
+    ensure([epoch, this.lastChange].every((number) => Number.isSafeInteger(number) && number >= 0), 'have an epoch and a change number below 2^53')
     // The GroupInfo is signed per attempt, so its hash is a unique message id.
     const digest = await crypto.subtle.digest('SHA-256', commit.groupInfo.slice())
     const id = toHex(new Uint8Array(digest, 0, 16))
@@ -283,7 +330,7 @@ export class MlsGroupState {
 
   /** Applies the pending handshake, which the cluster accepted at `seq` (0 if unknown). */
   onHandshakeAccepted(seq = 0): void {
-    this.recordHandshakeSeq(seq)
+    this.recordEncryptedSeq(seq)
     const { step } = this.#metadata
     if (!step) return
     this.#group = this.#next
@@ -308,7 +355,8 @@ export class MlsGroupState {
   /** Leaves the current group, and retains it for messages that are still in flight. */
   #retire(): void {
     const { retired, since } = this.#metadata
-    if (this.#group) this.#update({ retired: [...retired, { since, group: this.#group }] })
+    // The count matters only if a node repeats epochs.
+    if (this.#group) this.#update({ retired: [...retired.slice(-PAST_EPOCHS), { since, group: this.#group }] })
     this.#leave()
   }
 
@@ -317,7 +365,7 @@ export class MlsGroupState {
     this.#update({ retired: this.#metadata.retired.filter(({ group }) => epochOf(this.id, group) + PAST_EPOCHS >= epoch) })
   }
 
-  recordHandshakeSeq(seq: number): void {
+  recordEncryptedSeq(seq: number): void {
     const { sealedFrom } = this.#metadata
     if (seq > 0 && (sealedFrom === 0 || seq < sealedFrom)) this.#update({ sealedFrom: seq })
   }
@@ -333,7 +381,7 @@ export class MlsGroupState {
 
   /** Processes the next handshake in the log. After an invalid one the group needs a reset. */
   async processHandshake(message: Message, epoch: number, handshake: Handshake, packages: OwnKeyPackage[]): Promise<HandshakeResult> {
-    this.recordHandshakeSeq(message.seq)
+    this.recordEncryptedSeq(message.seq)
     if (this.#metadata.step?.id === message.messageId && message.device === this.me.device) {
       this.onHandshakeAccepted(message.seq)
       return 'applied'
@@ -364,11 +412,12 @@ export class MlsGroupState {
     if (joined && epochOf(this.id, joined) === epoch + 1 && await mls.verifyInfo(joined, groupInfo).then(() => true, () => false)) {
       this.#group = joined
       this.#update({ [MEMBERSHIP]: 'inside', since: epoch + 1 })
-      return 'welcomed'
+      // Renewing after every Welcome would let a few of them evict a package that others still use.
+      const leaf = joined.ratchetTree[2 * joined.privatePath.leafIndex]
+      const isNewest = leaf?.nodeType === 'leaf' && toHex(leaf.leaf.hpkePublicKey) === toHex(packages.at(-1)!.open.leafNode.hpkePublicKey)
+      return isNewest ? 'welcomed' : 'applied'
     }
-    // A device outside the group can only check that the GroupInfo allows joining.
-    const own = packages.at(-1)
-    if (own) await mls.joinByExternalCommit(this.id, groupInfo, own)
+    if (packages.length > 0) await mls.verifyInfoFromOutside(this.id, groupInfo)
     return 'applied'
   }
 
@@ -382,7 +431,7 @@ export class MlsGroupState {
   }
 
   /** Decrypts a message, or returns why it is unreadable. */
-  async decrypt(message: Message, epoch: number, bytes: Uint8Array): Promise<Partial<Message> & { encryption: EncryptionStatus }> {
+  async decrypt(message: Message, epoch: number, bytes: Uint8Array): Promise<Partial<Message> & { encryption: EncryptionStatus; signer?: DeviceKey }> {
     this.#resolvePendingHandshake(epoch, false)
     const retired = this.#metadata.retired.find(({ since, group }) => since <= epoch && epoch <= epochOf(this.id, group))
     const group = retired?.group ?? (this.membership === 'inside' && epoch >= this.#metadata.since ? this.#group : undefined)
@@ -402,7 +451,10 @@ export class MlsGroupState {
       else this.#group = next
       const isFromSender = sender?.user === message.sender && sender.device === message.device
       if (!isFromSender || decodeUtf8(authenticated) !== message.messageId) return { encryption: 'forged' }
-      return { ...decodeBody(content), body: content, encryption: 'opened' }
+      // Replies go to the peer, so it must be the one from which the conversation's id derives.
+      const { peer } = this
+      if (!peer || (peer.kind === 'direct' && !this.#isMember(sender.user))) return { encryption: 'forged' }
+      return { ...decodeBody(content), peer, body: content, encryption: 'opened', signer: sender }
     } catch {
       return { encryption: epoch + PAST_EPOCHS < this.epoch ? 'gone' : 'forged' }
     }

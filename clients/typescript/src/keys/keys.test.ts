@@ -2,9 +2,7 @@
 
 import { expect, test } from 'vitest'
 import { TestDevice, directCluster, groupCluster, runUntilIdle } from './fake-cluster.js'
-import { safetyNumber } from './identity.js'
 import { Keys, loadMls } from './index.js'
-import { pairSafetyNumber } from '../verification.js'
 import type { Handshake } from '../records.js'
 
 const device = (at: number) => at.toString(16).padStart(16, '0')
@@ -21,9 +19,6 @@ test('after enabling encryption all devices can read, and the log has no plainte
   await runUntilIdle(anna, ben, tab)
   for (const one of [anna, ben, tab]) expect(one.texts).toEqual(['open', 'secret', 'and back'])
   expect(log.messages.map((message) => message.text)).toEqual(['open', '', '', ''])
-  const numbers = await Promise.all([anna, ben, tab].map((one) => pairSafetyNumber(one.row, 'anna', 'ben')))
-  expect(numbers[0]).toMatch(/^(\d{5} ){11}\d{5}$/)
-  expect(new Set(numbers).size).toBe(1)
 })
 
 test('messages wait until the recipient has a device that can decrypt', async () => {
@@ -321,14 +316,6 @@ test('a new device resets a group that it cannot join while all others are offli
   await runUntilIdle(late)
   await ben.receive()
   expect([ben.texts, ben.blamed]).toEqual([['recovered'], ['anna']])
-})
-
-test('a safety number covers both keys of one device, in any order', async () => {
-  const leaf = (user: string, byte: number) => ({ user, device: device(1), key: new Uint8Array(32).fill(byte) })
-  const [anna, ben, twin] = [leaf('anna', 1), leaf('ben', 2), leaf('ben', 3)]
-  const number = await safetyNumber([anna, ben, twin])
-  expect(await safetyNumber([twin, ben, anna, ben])).toBe(number)
-  expect(await safetyNumber([anna, ben])).not.toBe(number)
 })
 
 test('a file is not uploaded as plaintext while an encrypted conversation lacks its keys', async () => {

@@ -5,16 +5,19 @@
 // requested or may be on. A ciphertext is resent unchanged until the node responds. State changes
 // are persisted before a ciphertext is sent, and in one transaction with decrypted messages. An
 // unreadable message is marked as such and blocks nothing. After an invalid handshake the device
-// replaces the MLS group (decision 55). Nothing is encrypted while a verified user has a device that
-// is not verified.
+// replaces the MLS group (decision 55). Nothing is encrypted in a verified conversation while it has a
+// device that is not approved (decision 87).
 
 import type { ConversationId, Peer } from '../ids.js'
 import type { Problem } from '../errors.js'
 import type { Change, Message, NewDevice, OutgoingMessage, EncryptedPayload } from '../records.js'
-import { changedUsers, type Contact } from '../verification.js'
+import { encodeCrossSigning, type CrossSigning, type IdentityKeyPair } from '../verification/crypto.js'
+import type { Contact, PublishedDevice } from '../verification/trust.js'
+import { DeviceWatcher } from '../verification/watcher.js'
 import { isEncryptedAt, MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state.js'
 import { PendingKeyWork, type KeyResponse, type KeyRequest } from './requests.js'
 import type { DeviceIdentity } from './identity.js'
+import { ensure, ROSTER_MAX } from './limits.js'
 import type { VerifiedPackage, OwnKeyPackage } from './mls.js'
 
 /** A key package is replaced at this age, well within its 80-day lifetime. */
@@ -30,14 +33,18 @@ export class Keys {
   readonly #groups = new Map<ConversationId, MlsGroupState>()
   readonly #pendingWork = new Map<ConversationId, PendingKeyWork>()
   readonly #dirty = new Set<ConversationId>()
+  /** The conversations of the queued messages that have a ciphertext, by message id. */
+  readonly #ciphertexts = new Map<string, ConversationId>()
   readonly #publishing = new PendingKeyWork()
-  /** The MLS library is loaded. Until then no key package is published, so nothing waits for it. */
+  /** The MLS library is loaded, and `crossSigning` is known. Until then no key package is published. */
   isReady = false
-  /** The stored verifications. */
-  contacts: Contact[] = []
+  /** What this device's key package must say. */
+  crossSigning: CrossSigning<IdentityKeyPair> | undefined
+  readonly watcher: DeviceWatcher
 
   /** Restores the state from stored rows, if any. */
   constructor(private readonly me: DeviceIdentity, private readonly mls: () => Promise<Mls>, rows: (StoredGroup | StoredIdentity)[]) {
+    this.watcher = new DeviceWatcher(me.user, () => this.#identity?.signer.publicKey)
     for (const row of rows) {
       if (row.id === '') {
         this.#identity = row as StoredIdentity
@@ -51,10 +58,30 @@ export class Keys {
   /** Returns the rows that changed since the last call, to be persisted. */
   takeChanges(): (StoredGroup | StoredIdentity)[] {
     const rows: (StoredGroup | StoredIdentity)[] = [...this.#dirty].map((id) => this.#groupForUpdate(id).row)
+    for (const row of rows) this.watcher.onTree(row as StoredGroup)
     if (this.#identityChanged && this.#identity) rows.push(this.#identity)
     this.#dirty.clear()
     this.#identityChanged = false
     return rows
+  }
+
+  /** Sets the stored identities and verifications. */
+  setContacts(contacts: Contact[]): void {
+    if (this.watcher.setContacts(contacts)) for (const group of this.#groups.values()) this.watcher.onTree(group.row)
+  }
+
+  /** Returns the users whose devices need approval in a conversation. */
+  checkedUsers(id: ConversationId): string[] {
+    const group = this.#groups.get(id)
+    return group ? this.watcher.trust.checkedUsers(group.row) : []
+  }
+
+  /** Schedules the removal of the unapproved leaves of `user` that are not among `published`. */
+  removeSignedOut(user: string, published: PublishedDevice[]): void {
+    for (const id of this.watcher.withSignedOutLeaves(user, published)) {
+      this.#groupForUpdate(id).forgetPublished(user)
+      this.#workFor(id).needsRekey = true
+    }
   }
 
   #groupForUpdate(id: ConversationId): MlsGroupState {
@@ -67,17 +94,31 @@ export class Keys {
   #workFor(id: ConversationId): PendingKeyWork {
     const known = this.#pendingWork.get(id) ?? new PendingKeyWork()
     this.#pendingWork.set(id, known)
+    known.isDormant = false
     return known
   }
 
-  /** Returns the device's key package, generating one if it is missing, old or used. */
+  /** A stranger's group may be costly to join and refuse every attempt, as after blocking its author. */
+  #onHandshakeFailed(group: MlsGroupState, now: number): void {
+    const work = this.#workFor(group.id)
+    work.giveUp(now)
+    work.isDormant = group.membership === 'outside'
+  }
+
+  /** Returns the device's key package, generating one if it is missing, out of date or used. */
   async #currentPackage(now: number, used = false): Promise<OwnKeyPackage> {
     const newest = this.#identity?.packages.at(-1)
-    if (newest && !used && now < newest.madeAt + PACKAGE_RENEWAL_MS) return newest
+    const identityKey = this.crossSigning?.identity?.publicKey
+    const crossSigning = this.crossSigning && JSON.stringify({ ...this.crossSigning, identity: identityKey })
+    // Nobody can have used an unpublished package. Replacing it would drop the one that a backlog of Welcomes is for.
+    const isSpent = (used && this.#identity?.published) || crossSigning !== this.#identity?.crossSigning
+    if (newest && !isSpent && now < newest.madeAt + PACKAGE_RENEWAL_MS) return newest
     const mls = await this.mls()
     const signer = this.#identity?.signer ?? (await mls.newSigner())
-    const made = await mls.newPackage(this.me, signer, now)
-    this.#identity = { id: '', signer, packages: [...(this.#identity?.packages ?? []), made].slice(-PACKAGES_RETAINED), published: false }
+    const extension = this.crossSigning && (await encodeCrossSigning({ ...this.me, key: signer.publicKey }, this.crossSigning))
+    const made = await mls.newPackage(this.me, signer, now, extension)
+    const packages = [...(this.#identity?.packages ?? []), made].slice(-PACKAGES_RETAINED)
+    this.#identity = { ...this.#identity, id: '', signer, packages, published: false, crossSigning, identityKey }
     this.#identityChanged = true
     return made
   }
@@ -113,11 +154,13 @@ export class Keys {
   /** Returns the pending handshakes, followed by the messages that can be sent now. */
   async sendable(messages: OutgoingMessage[]): Promise<OutgoingMessage[]> {
     const now: OutgoingMessage[] = [...this.#groups.values()].flatMap((group) => group.pendingHandshake ?? [])
+    this.#ciphertexts.clear()
     for (const message of messages) {
       const { conversation } = message
+      if (message.sealed) this.#ciphertexts.set(message.id, conversation)
       if (message.relation) await this.requestEncryption(conversation, message.peer)
       const known = this.#groups.get(conversation)
-      if (!known) await this.#groupForUpdate(conversation).setPeer(message.peer)
+      if (!known?.peer) await this.#groupForUpdate(conversation).setPeer(message.peer)
       if (message.failed || this.canSend(conversation)) now.push(message)
       else this.#workFor(conversation)
     }
@@ -127,12 +170,12 @@ export class Keys {
   /** Whether a message can be sent now, encrypted or not. */
   canSend(id: ConversationId): boolean {
     const group = this.#groups.get(id)
-    if (group?.membership === 'open') return !group.wanted
+    if (group?.membership === 'open') return !group.wanted && !group.row.note.knownKeys
     const work = this.#pendingWork.get(id)
     // Newly added members must be able to read the next message.
     const isAddingMembers = work !== undefined && work.usersToAdd.size > 0 && !work.givenUp
     return group?.membership === 'inside' && !isAddingMembers && group.nonMemberLeaves().length === 0
-      && changedUsers(group.row, this.contacts).length === 0
+      && this.watcher.trust.pausedBy(group.row).length === 0
   }
 
   /** Returns the conversations where encryption was requested but is given up for now. */
@@ -148,7 +191,9 @@ export class Keys {
 
   /** Encrypts a message; returns undefined if the conversation has no keys. Requires `canSend`. */
   async encrypt(message: OutgoingMessage): Promise<EncryptedPayload | undefined> {
-    return this.hasKeys(message.conversation) ? this.#groupForUpdate(message.conversation).encrypt(message) : undefined
+    if (!this.hasKeys(message.conversation)) return undefined
+    this.#ciphertexts.set(message.id, message.conversation)
+    return this.#groupForUpdate(message.conversation).encrypt(message)
   }
 
   /** Processes messages that were delivered in order. */
@@ -168,15 +213,18 @@ export class Keys {
     // Redelivered messages and this device's own are already stored as plaintext.
     if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake)) return this.#withoutContent(incoming)
     if (!sealed.handshake) {
-      const opened = await group.decrypt(message, sealed.epoch, sealed.message ?? new Uint8Array())
+      const { signer, ...opened } = await group.decrypt(message, sealed.epoch, sealed.message ?? new Uint8Array())
+      if (signer) this.watcher.onMessage(group.row, signer)
       if (group.membership !== 'inside') this.#workFor(id)
       return { ...withoutContent(incoming), ...opened }
     }
     const result = await group.processHandshake(message, sealed.epoch, sealed.handshake, this.#identity?.packages ?? [])
+    const newDevices = group.takeNewDevices()
+    this.watcher.onHandshake(group.row)
     if (result === 'welcomed') await this.#currentPackage(now, true)
     if (group.membership !== 'inside') this.#workFor(id).waitForWelcome(now)
     if (result === 'invalid') return { ...withoutContent(incoming), encryption: 'invalid' }
-    return withNewDevices(this.#withoutContent(incoming), group.takeNewDevices())
+    return withNewDevices(this.#withoutContent(incoming), newDevices)
   }
 
   /** Also lists the devices that this device's own handshake added, in case its response was lost. */
@@ -218,6 +266,9 @@ export class Keys {
 
   /** Handles a stored message. If it was a pending handshake, returns it as a message. */
   onStored(id: string, seq: number, at: number): Message | undefined {
+    const conversation = this.#ciphertexts.get(id)
+    const row = conversation && this.#groups.get(conversation)?.row
+    if (row && !isEncryptedAt(row.note, seq)) this.#groupForUpdate(row.id).recordEncryptedSeq(seq)
     const pending = this.#groupOfHandshake(id)
     if (pending) {
       pending.onHandshakeAccepted(seq)
@@ -225,7 +276,7 @@ export class Keys {
     }
     const group = [...this.#groups.values()].find(({ acceptedHandshake }) => acceptedHandshake?.id === id)
     if (!group?.peer || !group.acceptedHandshake) return undefined
-    this.#groupForUpdate(group.id).recordHandshakeSeq(seq)
+    this.#groupForUpdate(group.id).recordEncryptedSeq(seq)
     const { epoch, newDevices } = group.acceptedHandshake
     return withNewDevices({
       conversation: group.id, seq, sender: this.me.user, device: this.me.device, peer: group.peer, messageId: id, at, text: '', uris: [],
@@ -246,7 +297,7 @@ export class Keys {
         group.setEncrypted(true)
         work.needsRekey = false
         work.waitForWelcome(now)
-      } else work.giveUp(now)
+      } else this.#onHandshakeFailed(group, now)
     } else if (conversation) {
       if (code === 'rekey_due') this.#workFor(conversation).needsRekey = true
       if (code === 'encrypted_only') this.#groupForUpdate(conversation).setEncrypted(true)
@@ -254,8 +305,8 @@ export class Keys {
     }
   }
 
-  /** Returns the next key request that is due, if any. */
-  async nextRequest(now: number): Promise<KeyRequest | undefined> {
+  /** Returns the next key request that is due, if any. `isBehind`: the conversation has unprocessed messages, which may bring its keys. */
+  async nextRequest(now: number, isBehind = (_: ConversationId) => false): Promise<KeyRequest | undefined> {
     if (this.isReady && this.#publishing.isDue(now)) {
       const { bytes } = await this.#currentPackage(now)
       if (!this.#identity?.published) {
@@ -266,8 +317,8 @@ export class Keys {
     for (const [id, work] of this.#pendingWork) {
       const group = this.#groups.get(id)
       // Publish first: other members remove a device that joins unpublished.
-      const isEarly = group?.membership === 'outside' && !this.#identity?.published
-      if (!work.isDue(now) || group?.hasPendingHandshake || isEarly) continue
+      const isEarly = group?.membership === 'outside' ? !this.#identity?.published : group?.membership === 'open' && !this.isReady
+      if (!work.isDue(now) || group?.hasPendingHandshake || isEarly || isBehind(id)) continue
       const request = this.#neededRequest(id, work)
       if (request) {
         work.inFlight = true
@@ -297,13 +348,20 @@ export class Keys {
     return { kind: 'roster', id, peer, ...(group.isSmall ? {} : { of: [...new Set([...work.usersToAdd, ...group.unverifiedUsers()])] }) }
   }
 
+  /** Computes the external commit that `onResponse` will need, which takes seconds in the largest tree. Other calls need not wait for it. */
+  async precompute(request: KeyRequest, response: KeyResponse): Promise<void> {
+    if (request.kind !== 'groupInfo' || response.kind !== 'encrypted' || !this.isReady) return
+    const group = this.#groups.get(request.id)
+    const own = this.#identity?.packages.at(-1)
+    if (own && group?.membership === 'outside') await group.computeJoin(own, response.groupInfo)
+  }
+
   /** Handles the response to a key request, or its failure. */
   async onResponse(request: KeyRequest, response: KeyResponse, now: number): Promise<void> {
     if (request.kind === 'publish') {
       if (response.kind === 'unavailable') return this.#publishing.recordFailure(now)
       this.#publishing.recordSuccess()
-      if (this.#identity?.packages.at(-1)?.bytes === request.package) this.#identity = { ...this.#identity, published: true }
-      this.#identityChanged = true
+      if (this.#identity?.packages.at(-1)?.bytes === request.package) this.#onPublished(this.#identity)
       return
     }
     const work = this.#workFor(request.id)
@@ -316,8 +374,18 @@ export class Keys {
     } catch (error) {
       // The response is unusable; it may work after the next handshake.
       console.warn('synod: cannot process a key response', error)
-      work.recordFailure(now)
+      if (this.isReady) this.#onHandshakeFailed(group, now)
+      else work.recordFailure(now)
     }
+  }
+
+  #onPublished(stored: StoredIdentity): void {
+    const { identityKey, publishedIdentityKey } = stored
+    this.#identity = { ...stored, published: true, publishedIdentityKey: identityKey }
+    this.#identityChanged = true
+    if (!publishedIdentityKey || publishedIdentityKey === identityKey) return
+    // A handshake makes contacts read the new identity, and removes the devices that the user has signed out.
+    for (const id of this.#groups.keys()) if (this.hasKeys(id)) this.#workFor(id).needsRekey = true
   }
 
   async #handleResponse(request: Exclude<KeyRequest, { kind: 'publish' }>, response: KeyResponse, work: PendingKeyWork, now: number): Promise<void> {
@@ -334,6 +402,7 @@ export class Keys {
       group.setEncrypted(true)
       work.waitForWelcome(now) // A Welcome may be in flight.
     } else if (response.kind === 'roster' && request.kind === 'roster') {
+      ensure(response.members.length <= ROSTER_MAX.members && response.packages.length <= ROSTER_MAX.packages, 'have no more devices than a group can')
       const mls = await this.mls()
       // Ignore packages published under another device's name.
       const published = response.packages.flatMap(({ user, device, bytes }) => {
@@ -375,5 +444,6 @@ function withoutContent({ sealed, ...message }: Message): Message {
   return {
     ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, replyTo: 0, edits: 0, reactions: [],
     thread: undefined, encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys',
+    deleted: message.deleted && !sealed?.handshake,
   }
 }

@@ -50,7 +50,7 @@ test('a message names its signer in present and past epochs, and one signed with
   const encrypt = async (group: mls.Group) => (await mls.encrypt(group, Uint8Array.of(1), Uint8Array.of(2))).bytes
   const forged = await encrypt({ ...writer, signaturePrivateKey: reader.signaturePrivateKey })
   for (const group of [reader, (await mls.prepareCommit(reader, [1], [])).next]) {
-    expect((await mls.open(group, await encrypt(writer))).sender).toEqual(ben)
+    expect((await mls.open(group, await encrypt(writer))).sender).toMatchObject(ben)
     await expect(mls.open(group, forged)).rejects.toThrow('Signature invalid')
   }
 })

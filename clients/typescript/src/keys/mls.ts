@@ -8,18 +8,22 @@ import {
   type KeyPackage, type MLSMessage, type PrivateKeyPackage, type Proposal,
 } from 'ts-mls'
 import { defaultAuthenticationService } from 'ts-mls/authenticationService.js'
+import { throwIfDefined, validateRatchetTree } from 'ts-mls/clientState.js'
 import { encodeGroupContext } from 'ts-mls/groupContext.js'
-import { verifyGroupInfoSignature, type GroupInfo } from 'ts-mls/groupInfo.js'
+import { ratchetTreeFromExtension, verifyGroupInfoSignature, type GroupInfo } from 'ts-mls/groupInfo.js'
 import { defaultKeyPackageEqualityConfig } from 'ts-mls/keyPackageEqualityConfig.js'
 import { makeKeyPackageRef, verifyKeyPackage } from 'ts-mls/keyPackage.js'
-import { verifyLeafNodeSignatureKeyPackage } from 'ts-mls/leafNode.js'
+import { encodeLeafNode, verifyLeafNodeSignatureKeyPackage } from 'ts-mls/leafNode.js'
 import type { SenderMember } from 'ts-mls/sender.js'
 import { baseOf, groupIdOf } from './epoch.js'
 import { encodeIdentity, parseIdentity, type DeviceKey, type DeviceIdentity } from './identity.js'
-import { externalJoinSuite, bytesEqual, suite, CIPHER_SUITE, groupInfoSuite } from './suite.js'
+import { checkMessage, ensure, HANDSHAKE_BYTES_MAX } from './limits.js'
+import { externalJoinSuite, bytesEqual, suite, CIPHER_SUITE, groupInfoSuite, welcomeSuite } from './suite.js'
 
 /** The last-resort extension, unknown to the library: the package may be used more than once. */
 const LAST_RESORT = 10
+/** The key package extension that holds a `CrossSigning`, from the range for private use. */
+const CROSS_SIGNING = 0xf5d0
 /** Past epochs that remain decryptable. The cluster accepts messages from as many. */
 export const PAST_EPOCHS = 3
 /** Per-sender limits on reordered messages and on consecutive missing ones. */
@@ -53,6 +57,7 @@ const withConfig = (group: Group): ClientState => ({ ...group, clientConfig: CON
 const withoutConfig = ({ clientConfig: _, ...group }: ClientState): Group => group
 
 function parse<K extends MLSMessage['wireformat']>(bytes: Uint8Array, kind: K): Extract<MLSMessage, { wireformat: K }> {
+  checkMessage(bytes, kind)
   const [message, length] = decodeMlsMessage(bytes, 0) ?? []
   if (message?.wireformat !== kind || length !== bytes.length) throw new Error(`expected an MLS message of type ${kind}`)
   return message as Extract<MLSMessage, { wireformat: K }>
@@ -61,14 +66,20 @@ function parse<K extends MLSMessage['wireformat']>(bytes: Uint8Array, kind: K): 
 const credentialOf = (member: DeviceIdentity): Credential => ({ credentialType: 'basic', identity: encodeIdentity(member) })
 const credentialIdentity = (credential: Credential) => (credential.credentialType === 'basic' ? parseIdentity(credential.identity) : undefined)
 
+function deviceOf({ credential, signaturePublicKey: key }: { credential: Credential; signaturePublicKey: Uint8Array }): DeviceKey | undefined {
+  const member = credentialIdentity(credential)
+  return member && { ...member, key }
+}
+
 export function newSigner(): Promise<Signer> { return suite.signature.keygen() }
 
-/** `now` in milliseconds. */
-export async function newPackage(member: DeviceIdentity, signer: Signer, now: number): Promise<OwnKeyPackage> {
+/** `now` in milliseconds. `crossSigning` is the content of that extension. */
+export async function newPackage(member: DeviceIdentity, signer: Signer, now: number, crossSigning?: Uint8Array): Promise<OwnKeyPackage> {
   const seconds = Math.floor(now / 1000)
-  const capabilities = { versions: ['mls10' as const], ciphersuites: [CIPHER_SUITE as typeof CIPHER_SUITE], extensions: [LAST_RESORT], proposals: [], credentials: ['basic' as const] }
+  const capabilities = { versions: ['mls10' as const], ciphersuites: [CIPHER_SUITE as typeof CIPHER_SUITE], extensions: [LAST_RESORT, CROSS_SIGNING], proposals: [], credentials: ['basic' as const] }
   const lifetime = { notBefore: BigInt(seconds - CLOCK_SKEW_SECONDS), notAfter: BigInt(seconds + PACKAGE_SECONDS) }
-  const extensions = [{ extensionType: LAST_RESORT, extensionData: new Uint8Array() }]
+  const extensions: KeyPackage['extensions'] = [{ extensionType: LAST_RESORT, extensionData: new Uint8Array() }]
+  if (crossSigning) extensions.push({ extensionType: CROSS_SIGNING, extensionData: crossSigning })
   const made = await generateKeyPackageWithKey(credentialOf(member), capabilities, lifetime, extensions, signer, suite)
   const bytes = encodeMlsMessage({ version: 'mls10', wireformat: 'mls_key_package', keyPackage: made.publicPackage })
   return { bytes, open: made.publicPackage, secret: made.privatePackage, madeAt: now }
@@ -77,11 +88,12 @@ export async function newPackage(member: DeviceIdentity, signer: Signer, now: nu
 /**
  * Returns the device that a key package names, without validating it, so it works for expired ones.
  */
-export function claimedIdentity(bytes: Uint8Array): DeviceKey | undefined {
+export function claimedIdentity(bytes: Uint8Array): (DeviceKey & { crossSigning: Uint8Array }) | undefined {
   try {
-    const { credential, signaturePublicKey: key } = parse(bytes, 'mls_key_package').keyPackage.leafNode
-    const member = credentialIdentity(credential)
-    return member && { ...member, key }
+    const { leafNode, extensions } = parse(bytes, 'mls_key_package').keyPackage
+    const device = deviceOf(leafNode)
+    const extension = extensions.find(({ extensionType }) => extensionType === CROSS_SIGNING)
+    return device && { ...device, crossSigning: extension?.extensionData ?? new Uint8Array() }
   } catch {
     return undefined
   }
@@ -108,8 +120,11 @@ export async function create(id: string, own: OwnKeyPackage, base = 0): Promise<
   return withoutConfig(await createGroup(groupIdOf(id, base), own.open, own.secret, [], suite, CONFIG))
 }
 
-/** Prepares a commit that removes and adds devices. `next` is the state once it is accepted. */
+/** Prepares a commit that removes and adds devices. `next` is the state once it is accepted. Throws `MlsLimitError` for too many additions. */
 export async function prepareCommit(group: Group, removals: number[], additions: VerifiedPackage[]): Promise<{ next: Group; commit: CommitBundle }> {
+  // A new leaf is in both the Welcome and the GroupInfo, and a Welcome takes quadratic time to make.
+  const leafBytes = additions.reduce((sum, { open }) => sum + encodeLeafNode(open.leafNode).length, 0)
+  ensure(2 * leafBytes <= HANDSHAKE_BYTES_MAX, 'fit in a handshake')
   // Packages that are valid one by one can conflict, for example by sharing a key. They must not
   // block the change: the devices that are left out join by an external commit.
   return stageCommit(group, removals, additions).catch(() => stageCommit(group, removals, []))
@@ -145,13 +160,25 @@ export async function verifyInfo(group: Group, bytes: Uint8Array): Promise<void>
   if (!isValid) throw new Error('GroupInfo does not match the group state')
 }
 
+/** Throws unless the GroupInfo has a valid tree and a member's signature, which is all that a device outside the group can check. */
+export async function verifyInfoFromOutside(id: string, bytes: Uint8Array): Promise<void> {
+  const { groupInfo } = parse(bytes, 'mls_group_info')
+  const { groupContext } = checkConversation(id, groupInfo)
+  const tree = ratchetTreeFromExtension(groupInfo)
+  if (!tree) throw new Error('GroupInfo has no ratchet tree')
+  throwIfDefined(await validateRatchetTree(tree, groupContext, CONFIG.lifetimeConfig, CONFIG.authService, groupContext.treeHash, suite))
+  const signer = tree[groupInfo.signer * 2]
+  const isSigned = signer?.nodeType === 'leaf' && await verifyGroupInfoSignature(groupInfo, signer.leaf.signaturePublicKey, suite.signature)
+  if (!isSigned) throw new Error('GroupInfo is not signed by a member')
+}
+
 /** Joins by a Welcome. Returns undefined if it is not addressed to this device. */
 export async function join(id: string, bytes: Uint8Array, packages: OwnKeyPackage[]): Promise<Group | undefined> {
   const { welcome } = parse(bytes, 'mls_welcome')
   for (const own of packages) {
     const name = await makeKeyPackageRef(own.open, suite.hash)
     if (!welcome.secrets.some((secret) => bytesEqual(secret.newMember, name))) continue
-    return checkConversation(id, withoutConfig(await joinGroup(welcome, own.open, own.secret, emptyPskIndex, suite, undefined, undefined, CONFIG)))
+    return checkConversation(id, withoutConfig(await joinGroup(welcome, own.open, own.secret, emptyPskIndex, welcomeSuite, undefined, undefined, CONFIG)))
   }
   return undefined
 }
@@ -161,19 +188,13 @@ export async function joinByExternalCommit(id: string, bytes: Uint8Array, own: O
   const { groupInfo } = parse(bytes, 'mls_group_info')
   const key = own.open.leafNode.signaturePublicKey
   const join = (resync: boolean) => joinGroupExternal(groupInfo, own.open, own.secret, resync, externalJoinSuite, undefined, CONFIG)
-  const wasHere = treeContainsKey(groupInfo.extensions, key)
+  const wasHere = (ratchetTreeFromExtension(groupInfo) ?? []).some((node) => node?.nodeType === 'leaf' && bytesEqual(node.leaf.signaturePublicKey, key))
   const { publicMessage, newState } = await join(wasHere)
   const commit = encodeMlsMessage({ version: 'mls10', wireformat: 'mls_public_message', publicMessage })
   return { next: checkConversation(id, withoutConfig(newState)), commit: { commit, welcome: new Uint8Array(), groupInfo: await encodeGroupInfo(newState) } }
 }
 
-/** Searches the encoded tree for the key; 32 random bytes do not match by accident. */
-function treeContainsKey(extensions: { extensionType: string | number; extensionData: Uint8Array }[], key: Uint8Array): boolean {
-  const tree = extensions.find((item) => item.extensionType === 'ratchet_tree')?.extensionData ?? new Uint8Array()
-  return tree.some((byte, at) => byte === key[0] && bytesEqual(tree.subarray(at, at + key.length), key))
-}
-
-function checkConversation(id: string, group: Group): Group {
+function checkConversation<T extends Group | GroupInfo>(id: string, group: T): T {
   if (baseOf(id, group.groupContext.groupId) === undefined) throw new Error('MLS group belongs to another conversation')
   return group
 }
@@ -184,10 +205,8 @@ function checkConversation(id: string, group: Group): Group {
  */
 export async function processCommit(group: Group, bytes: Uint8Array): Promise<Group | undefined> {
   const { publicMessage } = parse(bytes, 'mls_public_message')
-  if (publicMessage.content.contentType !== 'commit') throw new Error('handshake is not a commit')
   const state = withConfig(group)
   const { newState } = await processPublicMessage(state, publicMessage, makePskIndex(state, {}), suite)
-  if (newState.groupActiveState.kind === 'suspendedPendingReinit') throw new Error('ReInit is not supported')
   return newState.groupActiveState.kind === 'active' ? withoutConfig(newState) : undefined
 }
 
@@ -203,7 +222,7 @@ export async function encrypt(group: Group, aad: Uint8Array, content: Uint8Array
 function lengthBytes(length: number): number { return length < 1 << 6 ? 1 : length < 1 << 14 ? 2 : 4 }
 
 /** Decrypts a message. Works once: the next state no longer has its key. */
-export async function open(group: Group, bytes: Uint8Array): Promise<{ next: Group; sender: DeviceIdentity | undefined; authenticated: Uint8Array; content: Uint8Array }> {
+export async function open(group: Group, bytes: Uint8Array): Promise<{ next: Group; sender: DeviceKey | undefined; authenticated: Uint8Array; content: Uint8Array }> {
   const { privateMessage } = parse(bytes, 'mls_private_message')
   const { epoch } = privateMessage
   if (!bytesEqual(privateMessage.groupId, group.groupContext.groupId)) throw new Error('message belongs to another conversation')
@@ -214,7 +233,7 @@ export async function open(group: Group, bytes: Uint8Array): Promise<{ next: Gro
   const { sender } = result as typeof result & { sender: SenderMember } // The patch adds it.
   const leaf = tree[sender.leafIndex * 2]
   return {
-    next: withoutConfig(result.newState), sender: leaf?.nodeType === 'leaf' ? credentialIdentity(leaf.leaf.credential) : undefined,
+    next: withoutConfig(result.newState), sender: leaf?.nodeType === 'leaf' ? deviceOf(leaf.leaf) : undefined,
     authenticated: privateMessage.authenticatedData, content: result.message,
   }
 }

@@ -44,6 +44,8 @@ export class PendingKeyWork {
   usersToAdd = new Set<string>()
   /** Refused by the cluster, or no other member could decrypt: paused for now. */
   givenUp = false
+  /** This device could not enter the group. It tries again only for a message to send or to read. */
+  isDormant = false
   inFlight = false
   /** The last membership change known when the request was sent. */
   changeAtRequest = 0
@@ -52,7 +54,7 @@ export class PendingKeyWork {
 
   /** Delays the next request, which a Welcome may make unnecessary. */
   waitForWelcome(now: number): void { this.notBefore = Math.max(this.notBefore, now + WELCOME_TIMEOUT_MS); this.givenUp = false }
-  isDue(now: number): boolean { return !this.inFlight && this.notBefore <= now }
+  isDue(now: number): boolean { return !this.inFlight && !this.isDormant && this.notBefore <= now }
   giveUp(now: number): void { this.givenUp = true; this.notBefore = now + REFUSED_RETRY_DELAY_MS }
   retryNow(): void { this.givenUp = false; this.notBefore = 0 }
   recordSuccess(): void { this.inFlight = false; this.#attempts = 0 }

@@ -8,6 +8,7 @@ import { hmac } from '@noble/hashes/hmac.js'
 import { sha256 } from '@noble/hashes/sha2.js'
 import type { CiphersuiteImpl } from 'ts-mls'
 import { makeGenericHpke } from 'ts-mls/crypto/implementation/hpke.js'
+import { checkWelcomeInfo } from './limits.js'
 
 export const CIPHER_SUITE = 'MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519'
 const HASH_BYTES = 32
@@ -22,6 +23,15 @@ const copy = (bytes: Uint8Array): Uint8Array<ArrayBuffer> => bytes.slice()
 async function aes(key: Uint8Array, nonce: Uint8Array, aad: Uint8Array, bytes: Uint8Array, operation: 'encrypt' | 'decrypt'): Promise<Uint8Array> {
   const cryptoKey = await crypto.subtle.importKey('raw', copy(key), 'AES-GCM', false, [operation])
   return new Uint8Array(await crypto.subtle[operation]({ name: 'AES-GCM', iv: copy(nonce), additionalData: copy(aad) }, cryptoKey, copy(bytes)))
+}
+
+const HASHES_PER_TASK = 512
+let hashCount = 0
+
+/** Lets the event loop run while a large tree is hashed. It waits for WebCrypto, because hidden tabs throttle timers. */
+async function paced(hash: Uint8Array): Promise<Uint8Array> {
+  if (++hashCount % HASHES_PER_TASK === 0) await crypto.subtle.generateKey({ name: 'AES-GCM', length: 128 }, false, ['encrypt'])
+  return hash
 }
 
 /** Imported public keys. A leaf keeps the same unchanged array from one group state to the next. */
@@ -47,14 +57,14 @@ export const suite: CiphersuiteImpl = {
   name: CIPHER_SUITE, hpke,
   // Tree validation and key derivation hash many small inputs, for which WebCrypto's call overhead dominates.
   hash: {
-    digest: async (data) => sha256(data),
+    digest: (data) => paced(sha256(data)),
     mac: async (key, data) => hmac(sha256, key, data),
     verifyMac: async (key, mac, data) => bytesEqual(hmac(sha256, key, data), mac),
   },
   kdf: {
     size: HASH_BYTES,
     extract: async (salt, secret) => extract(sha256, secret, salt),
-    expand: async (secret, info, length) => expand(sha256, secret, info, length),
+    expand: (secret, info, length) => paced(expand(sha256, secret, info, length)),
   },
   signature: {
     sign: async (key, message) => new Uint8Array(await crypto.subtle.sign('Ed25519', await crypto.subtle.importKey('pkcs8', copy(key), 'Ed25519', false, ['sign']), copy(message))),
@@ -76,6 +86,19 @@ export const groupInfoSuite: CiphersuiteImpl = {
 /** Strips the length prefix. Use only to join by external commit. */
 export const externalJoinSuite: CiphersuiteImpl = {
   ...suite, hpke: { ...hpke, importPublicKey: (key) => hpke.importPublicKey(key.length === KEY_BYTES + 1 && key[0] === KEY_BYTES ? key.slice(1) : key) },
+}
+
+/** Checks the limits on the encrypted GroupInfo before the library decodes it. Use only to join by a Welcome. */
+export const welcomeSuite: CiphersuiteImpl = {
+  ...suite,
+  hpke: {
+    ...hpke,
+    async decryptAead(...args) {
+      const groupInfo = await hpke.decryptAead(...args)
+      checkWelcomeInfo(groupInfo)
+      return groupInfo
+    },
+  },
 }
 
 export function bytesEqual(a: Uint8Array, b: Uint8Array): boolean {

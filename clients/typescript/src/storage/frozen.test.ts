@@ -134,8 +134,8 @@ describe.each(FILES)('%s', (name) => {
         { encryption: 'opened', text: 'reply', reactions: [{ user: 'anna', text: '🙂' }] },
       ])
       expect(ben).toMatchObject({ conversation: { encrypted: true }, pending: [{ text: 'sealed', status: 'sending' }], replyCounts: { [messages[1]!.seq]: 1 } })
-      expect(await client.safetyNumber(BEN)).toBe(fixture.safetyNumber)
-      expect((await client.verifications(BEN).load()).members).toMatchObject([{ userId: 'ben', state: 'verified' }])
+      const { members } = await client.verifications(BEN).load()
+      expect(members).toMatchObject([{ userId: 'ben', state: name.startsWith('0.1.') ? 'changed' : 'verified' }])
       expect(await client.keyBackup.load()).toMatchObject({ state: 'active', pending: 5, damaged: 1 })
       expect((await client.blocks.load()).users).toEqual(['eve'])
       expect(await (await client.profiles.avatar({ userId: 'ben', avatar: 'v1' }))?.text()).toBe('image')

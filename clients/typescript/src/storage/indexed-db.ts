@@ -3,6 +3,9 @@
 import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
+/** A scan with this limit or a higher one usually finds fewer rows. */
+const RARELY_REACHED_LIMIT = 1_000
+
 /** Raise it to add a table or to migrate rows. The data of every release must survive the upgrade (see frozen.test.ts). */
 const SCHEMA_VERSION = 5
 /** The version of release 0.1. Older data is discarded. */
@@ -73,6 +76,9 @@ function wrap(tx: WriteTransaction): Transaction {
     async scan(table, range, limit) {
       if (range.from >= range.to) return []
       if (limit === undefined) return tx.objectStore(table).getAll(bounds(range))
+      // A cursor takes a request for each row, so a range that probably fits is tried in one.
+      const whole = limit >= RARELY_REACHED_LIMIT ? await tx.objectStore(table).getAll(bounds(range), limit + 1) : undefined
+      if (whole && whole.length <= limit) return whole
       const found: unknown[] = []
       let cursor = await tx.objectStore(table).openCursor(bounds(range), 'prev')
       while (cursor && found.length < limit) {

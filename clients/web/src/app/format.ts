@@ -1,6 +1,6 @@
 // Formatting of times, sizes, problems and messages for display.
 
-import { assetId, mediaInfo, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
+import { assetId, limitGraphemes, mediaInfo, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
 import { safeFileName } from '../ui/download'
 import { isTextKey, t } from './i18n'
 import { plainText, type UserNames } from './message/markup'
@@ -98,7 +98,7 @@ export function fileMetadata(uri: string, attachments: Attachment[] = []): { nam
   return { name: cleanFileName(name), type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
 }
 
-export const cleanFileName = (name: string): string => safeFileName(name) || t('attachment.unnamed')
+export const cleanFileName = (name: string): string => limitGraphemes(safeFileName(name)) || t('attachment.unnamed')
 
 function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }
 

@@ -2,6 +2,7 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import type { Conversation, Message } from '@synod/sdk'
+  import LongText from '../../ui/LongText.svelte'
   import Boundary from '../common/Boundary.svelte'
   import Bubble from '../message/Bubble.svelte'
   import type { Chat } from '../chat.svelte'
@@ -167,9 +168,9 @@
       <Boundary what="message">
         {#if item.kind === 'day'}<h2>{formatDay(item.at)}</h2>
         {:else if item.kind === 'unread'}<p class="new">{t('log.unread')}</p>
-        {:else if item.kind === 'note'}<p class="note" dir="auto" id={item.seq ? `message-${item.seq}` : undefined}>{item.text}</p>
+        {:else if item.kind === 'note'}<p class="note" dir="auto" id={item.seq ? `message-${item.seq}` : undefined}><LongText text={item.text} moreLabel={t('text.more')} /></p>
         {:else if item.kind === 'partial'}
-          <p class="partial" dir="auto" aria-busy="true">{#if conversation.peer.kind === 'group'}<bdi class="small">{chat.labelOf(item.message.sender)}</bdi>{/if}{item.message.text}</p>
+          <p class="partial" dir="auto" aria-busy="true">{#if conversation.peer.kind === 'group'}<bdi class="small">{chat.labelOf(item.message.sender)}</bdi>{/if}<LongText text={item.message.text} moreLabel={t('text.more')} /></p>
         {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
       </Boundary>
     {:else}

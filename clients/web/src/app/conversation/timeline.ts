@@ -34,10 +34,16 @@ export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | '
   labelOf?: (user: string) => string
 }
 
+/** The most changes that are shown among the loaded messages. Any user can rename a group without end. */
+const NOTES_MAX = 200
+
 export function timeline(input: TimelineInput): TimelineItem[] {
   const { me, conversation, messages, dividerSeq, labelOf = (user) => user } = input
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
-  const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, conversation, me, labelOf) }))
+  const firstSeq = messages[0]?.seq ?? 0
+  const lastSeq = input.hasNewer ? (messages.at(-1)?.seq ?? 0) : Infinity
+  const changes = input.changes.filter(({ after }) => after >= firstSeq - 1 && after < lastSeq).slice(-NOTES_MAX)
+  const notes = changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, conversation, me, labelOf) }))
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
@@ -49,6 +55,8 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     if (message.encryption === 'beginning') {
       const text = t('timeline.encrypted', { own: message.sender === me, actor: labelOf(message.sender) })
       items.push({ kind: 'note', key: `at ${message.seq}`, text })
+      // Encryption begins again after a rewritten history, possibly with other devices.
+      if (message.newDevices) items.push({ kind: 'note', key: `devices ${message.seq}`, text: describeNewDevices(message.newDevices, me, labelOf) })
       continue
     }
     if (message.encryption === 'invalid') {

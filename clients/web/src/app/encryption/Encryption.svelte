@@ -1,6 +1,7 @@
 <!-- Dialog that enables encryption, or verifies the members of an encrypted conversation. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
+  import ApprovalCode from './ApprovalCode.svelte'
   import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
   import SafetyNumber from './SafetyNumber.svelte'
@@ -20,6 +21,8 @@
   // svelte-ignore state_referenced_locally (a dialog belongs to one conversation)
   const verifications = observe(chat.client.verifications(conversation.peer))
   const { members, loading } = $derived(verifications())
+  // svelte-ignore state_referenced_locally (there is one client)
+  const identity = observe(chat.client.identity)
 
   async function enable() {
     busy = true
@@ -32,7 +35,9 @@
   <div class="about">
     {#if encrypted}
       <p>{peer.kind === 'group' ? t('encryption.onGroup') : t('encryption.onDirect', { name })}</p>
-      {#if members.length === 0}
+      {#if identity().approvalCode}
+        <ApprovalCode {chat} status={identity()} />
+      {:else if members.length === 0}
         {#if !loading}<p class="soft">{t('encryption.waitingForKeys')}</p>{/if}
       {:else if peer.kind === 'direct'}
         {#each members.filter(({ userId }) => userId === peer.name) as member (member.userId)}<SafetyNumber {chat} {conversation} {member} />{/each}
@@ -71,5 +76,5 @@
   li:not(:last-child) .member { margin-bottom: 0.4rem; padding-bottom: 0.9rem; border-bottom: 1px solid var(--line); }
   .unverified { color: var(--soft); }
   .verified { color: var(--good); }
-  .changed { color: var(--bad); }
+  .changed, .unapproved { color: var(--bad); }
 </style>

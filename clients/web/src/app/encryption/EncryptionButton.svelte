@@ -11,22 +11,21 @@
   const verifications = observe(chat.client.verifications(conversation.peer))
   const state = $derived.by(() => {
     if (!conversation.encrypted) return 'off'
-    if (conversation.pausedBy) return 'changed'
-    const { members } = verifications()
-    return members.length > 0 && members.every((member) => member.state === 'verified') ? 'verified' : 'on'
+    if (conversation.pausedBy || conversation.unapprovedDevices) return 'warning'
+    return verifications().verified ? 'verified' : 'on'
   })
-  const ICONS = { off: 'unlocked', on: 'lock', verified: 'verified', changed: 'warning' } as const
+  const ICONS = { off: 'unlocked', on: 'lock', verified: 'verified', warning: 'warning' } as const
 </script>
 
 <button class="icon {state}" {onclick} aria-label={t(`encryption.button.${state}`)} title={t(`encryption.button.${state}`)}>
   <Icon name={ICONS[state]} />
-  {#if state === 'verified' || state === 'changed'}<span class="small">{t(`verification.state.${state}`)}</span>{/if}
+  {#if state === 'verified' || state === 'warning'}<span class="small">{t(`verification.state.${state}`)}</span>{/if}
 </button>
 
 <style>
   .off { color: var(--soft); }
   .verified { color: var(--good); }
-  .changed { color: var(--bad); }
+  .warning { color: var(--bad); }
   span { display: none; }
   @media (min-width: 30rem) {
     button:has(span) { display: inline-flex; gap: 0.35rem; width: auto; padding-inline: 0.6rem; border-radius: 1.2rem; }

@@ -1,36 +1,69 @@
-<!-- Says why an encrypted conversation sends nothing, and offers the ways to resume. -->
+<!-- Says why an encrypted conversation sends nothing and how to resume, or warns of an unapproved device, which may be this one. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Confirm from '../../ui/Confirm.svelte'
+  import DevicesSection from '../settings/DevicesSection.svelte'
   import Encryption from './Encryption.svelte'
   import Icon from '../../ui/Icon.svelte'
+  import Sheet from '../../ui/Sheet.svelte'
   import { formatList } from '../format'
+  import { observe } from '../common/observe'
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
   /** `users` are those that were named when it opened. A user whose devices change later still pauses sending. */
-  let dialog = $state.raw<{ kind: 'compare' | 'unverify'; users: string[] } | undefined>()
+  let dialog = $state.raw<{ kind: 'compare' | 'unverify'; users: string[] } | { kind: 'devices' } | undefined>()
+  // svelte-ignore state_referenced_locally (a banner belongs to one conversation)
+  const verifications = observe(chat.client.verifications(conversation.peer))
+  // svelte-ignore state_referenced_locally (there is one client)
+  const identity = observe(chat.client.identity)
+  const isOther = (user: string) => user !== chat.client.userId
+  const hasChanged = (user: string) => verifications().members.some(({ userId, state }) => userId === user && state === 'changed')
+  const dismiss = () => chat.client.dismissWarnings(conversation.peer).catch((error: unknown) => chat.showError(error))
   const close = () => { dialog = undefined }
   const describe = (users: string[]) => ({ count: users.length, names: formatList(users.map((user) => chat.labelOf(user))) })
   const unverify = (users: string[]) => chat.attempt(() => Promise.all(users.map((user) => chat.client.unverify(user))))
 </script>
 
 {#if conversation.pausedBy && !conversation.left}
-  {@const users = conversation.pausedBy}
+  {@const users = conversation.pausedBy.filter(isOther)}
+  {@const changed = users.filter(hasChanged)}
+  {@const unapproved = users.filter((user) => !hasChanged(user))}
+  {@const isOwn = !conversation.pausedBy.every(isOther)}
   <div class="banner">
     <span class="problem"><Icon name="warning" /></span>
-    <p role="alert">{t('pause.reason', describe(users))}</p>
+    <p role="alert">
+      {t('pause.title')}
+      {#if changed.length > 0}{t('pause.changed', describe(changed))}{/if}
+      {#if unapproved.length > 0}{t('pause.unapproved', describe(unapproved))}{/if}
+      {#if isOwn}{t('pause.own')}{/if}
+    </p>
     <div>
-      <button class="main" onclick={() => { dialog = { kind: 'compare', users } }}>{t('pause.compare')}</button>
-      <button class="outlined" onclick={() => { dialog = { kind: 'unverify', users } }}>{t('pause.sendAnyway')}</button>
+      {#if changed.length > 0}<button class="main" onclick={() => { dialog = { kind: 'compare', users: changed } }}>{t('pause.compare')}</button>{/if}
+      {#if isOwn}<button class="main" onclick={() => { dialog = { kind: 'devices' } }}>{t('pause.reviewDevices')}</button>{/if}
+      {#if users.length > 0}<button class="outlined" onclick={() => { dialog = { kind: 'unverify', users } }}>{t('pause.sendAnyway')}</button>{/if}
     </div>
+  </div>
+{:else if conversation.unapprovedDevices}
+  {@const users = [...new Set(conversation.unapprovedDevices.map(({ user }) => user))]}
+  <div class="banner">
+    <span class="problem"><Icon name="warning" /></span>
+    <p role="alert">{t('pause.wasHere', describe(users))}</p>
+    <button class="outlined" onclick={dismiss}>{t('pause.dismiss')}</button>
+  </div>
+{:else if conversation.encrypted && !conversation.left && identity().approvalCode}
+  <div class="banner">
+    <p>{t('approval.reminder')}</p>
+    <button class="outlined" onclick={() => { dialog = { kind: 'devices' } }}>{t('approval.start')}</button>
   </div>
 {:else if conversation.encryptionRequested && conversation.encryptionStalled && !conversation.encrypted}
   <div class="banner"><Icon name="lock" /><p role="status">{t('encryption.stalled')}</p></div>
 {/if}
 {#if dialog?.kind === 'compare'}
   <Encryption {chat} {conversation} user={dialog.users[0]} {close} />
+{:else if dialog?.kind === 'devices'}
+  <Sheet title={t('devices.title')} {close}><DevicesSection {chat} /></Sheet>
 {:else if dialog}
   {@const { users } = dialog}
   <Confirm title={t('pause.sendAnywayTitle')} action={t('pause.sendAnyway')} confirm={() => unverify(users)} {close}>

@@ -1,5 +1,6 @@
 <!-- The safety number of this user and one member, and the member's verification. -->
 <script lang="ts">
+  import { untrack } from 'svelte'
   import type { Conversation, MemberVerification } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import { t } from '../i18n'
@@ -10,39 +11,53 @@
   /** Never replaced unnoticed, or a click could verify a number that nobody compared. */
   let shown = $state<string | undefined>()
   let problem = $state('')
+  let isLoaded = $state(false)
+  const isVerified = $derived(member.state === 'verified' || member.state === 'unapproved')
+  /** Changes when the member may have another identity. */
+  const version = $derived(`${member.state} ${member.devices.join()}`)
 
   $effect(() => {
-    void conversation.last // New messages include handshakes.
-    void chat.client.safetyNumber(conversation.peer, member.userId).then((number) => {
-      current = number
-      shown ??= number
-    }, (error: unknown) => chat.showError(error))
+    void version
+    void untrack(load).then((text) => { problem = text })
   })
+
+  function load() {
+    return chat.attempt(async () => {
+      current = await chat.client.safetyNumber(conversation.peer, member.userId)
+      shown ??= current
+      isLoaded = true
+    })
+  }
 
   async function toggle() {
     const { client } = chat
-    const { userId, state } = member
-    problem = await chat.attempt(() => (state === 'verified' ? client.unverify(userId) : client.verify(conversation.peer, shown!, userId)))
+    const { userId } = member
+    problem = await chat.attempt(() => (isVerified ? client.unverify(userId) : client.verify(conversation.peer, shown!, userId)))
+    if (problem) await load()
   }
 </script>
 
 <p class="state {member.state}" role="status">{t(`verification.about.${member.state}`, { name })}</p>
 {#if current !== shown}
   <p class="problem" role="alert">{t('verification.numberChanged')}</p>
-  <button class="outlined" onclick={() => { shown = current }}>{t('verification.showNew')}</button>
+  <button class="outlined" onclick={() => { shown = current; problem = '' }}>{t('verification.showNew')}</button>
 {:else if shown}
-  {#if member.state !== 'verified'}<p>{t('encryption.compare')}</p>{/if}
+  {#if !isVerified}<p>{t('encryption.compare')}</p>{/if}
   <div class="number" role="group" dir="ltr" aria-label={t('encryption.safetyNumber')}>{shown}</div>
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-  <button class={member.state === 'verified' ? 'outlined' : 'main'} onclick={toggle}>
-    {member.state === 'verified' ? t('verification.remove') : t('verification.verify')}
+  <button class={isVerified ? 'outlined' : 'main'} onclick={toggle}>
+    {isVerified ? t('verification.remove') : t('verification.verify')}
   </button>
+{:else if problem}
+  <p class="problem" role="alert">{problem}</p>
+{:else if isLoaded}
+  <p class="soft">{t('verification.noIdentity', { name })}</p>
 {/if}
 
 <style>
   .state { font-weight: 600; }
   .verified { color: var(--good); }
-  .changed { color: var(--bad); }
+  .changed, .unapproved { color: var(--bad); }
   /* Three lines of four groups. */
   .number {
     padding: 0.6rem calc(50% - 12ch); border-radius: var(--round); background: var(--raised);

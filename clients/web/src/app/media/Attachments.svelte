@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { Message } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
+  import { shorten } from '../../ui/long-text'
   import AudioPlayer from './AudioPlayer.svelte'
   import FileList from './FileList.svelte'
   import FileRow from './FileRow.svelte'
@@ -26,8 +27,8 @@
     {:else if file.kind === 'audio'}<AudioPlayer {chat} {file} />
     {:else if file.kind === 'file'}<FileRow {chat} {file} />
     {:else if file.kind === 'link'}
-      {#if /^https?:\/\//.test(file.uri) && URL.canParse(file.uri)}<a href={file.uri} target="_blank" rel="noopener noreferrer">{file.uri}</a>
-      {:else}<p class="soft">{file.uri}</p>{/if}
+      {#if /^https?:\/\//.test(file.uri) && URL.canParse(file.uri)}<a href={file.uri} target="_blank" rel="noopener noreferrer">{shorten(file.uri)}</a>
+      {:else}<p class="soft">{shorten(file.uri)}</p>{/if}
     {/if}
   {/each}
 </FileList>

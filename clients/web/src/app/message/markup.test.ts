@@ -80,3 +80,14 @@ test.each([
 test('members are mentioned in any block, but not in code', () => {
   expect(mentionedIn('@a `@b` @x\n> *@c*\n- @d\n- @a', ['a', 'b', 'c', 'd'])).toEqual(['a', 'c', 'd'])
 })
+
+test.each(['aא', 'aא\n', '*aא* ', '漢'])('a long text of %j has short paragraphs and a short preview', (unit) => {
+  const text = unit.repeat(10_000)
+  const lengthOf = (node: object): number => ('text' in node ? String(node.text).length : (node as { children: object[] }).children.reduce((sum, child) => sum + lengthOf(child), 0))
+  expect(Math.max(...parseMarkup(text).map(lengthOf))).toBeLessThanOrEqual(1_501)
+  expect(plainText({ text }, { nameOf: String }).length).toBeLessThanOrEqual(201)
+})
+
+test.each([`${'\u0301'.repeat(20)}\``.repeat(4), '@a '.repeat(400)])('line %# stays as typed, because formatting would make it slow to lay out', (text) => {
+  expect(parseMarkup(text, ['a'])).toEqual([{ kind: 'paragraph', children: [{ kind: 'text', text }] }])
+})

@@ -3,6 +3,8 @@
 // Blocks are recognised line by line. CommonMark's block rules would drop blank lines and indentation,
 // renumber lists, and pull the line after a quote into it.
 
+import { limitGraphemes } from '@synod/sdk'
+import { BLOCK_LENGTH_MAX, firstBlock, shorten, splitBlocks } from '../../ui/long-text'
 import { parseInline, type Inline } from './inline-markup'
 import { hiddenHost, splitLinks } from './links'
 
@@ -15,7 +17,7 @@ export type Block =
 
 const DEPTH_MAX = 3
 /** What one message may contain, which bounds the parsing time and the number of elements. The rest stays as typed. */
-const BUDGET = { lines: 1_000, markers: 1_000, links: 200, blocks: 300, fences: 30 }
+const BUDGET = { lines: 1_000, markers: 1_000, links: 200, blocks: 300, fences: 30, mentions: 128 }
 const FENCE = '```'
 const QUOTE = /^>(?: |$)/
 const ITEM = /^(?:[-*•]|([1-9]\d{0,2})\.) (?=\S)/
@@ -37,14 +39,28 @@ class Parser {
 
   blocks(lines: string[], depth: number, isInList = false): Block[] {
     const blocks: Block[] = []
+    let paragraphLength = 0
+    /** Continues the last block if it is a paragraph with room, and otherwise starts one. */
+    const appendLine = (line: string, parse: (text: string) => Inline[]) => {
+      for (const [index, part] of splitBlocks(line).entries()) {
+        const last = blocks.at(-1)
+        paragraphLength += 1 + part.length
+        if (index === 0 && last?.kind === 'paragraph' && paragraphLength <= BLOCK_LENGTH_MAX) {
+          append(last.children, [{ kind: 'text', text: '\n' }, ...parse(part)])
+        } else {
+          blocks.push({ kind: 'paragraph', children: append([], parse(part)) })
+          paragraphLength = part.length
+        }
+      }
+    }
     for (let at = 0; at < lines.length;) {
       if (!this.#spend('lines')) {
-        appendLine(blocks, [{ kind: 'text', text: lines.slice(at).join('\n') }])
+        appendLine(lines.slice(at).join('\n'), (text) => [{ kind: 'text', text }])
         break
       }
       const match = this.#pre(lines, at) ?? (depth < DEPTH_MAX ? this.#quote(lines, at, depth) ?? this.#list(lines, at, depth, isInList) : undefined)
       if (match) blocks.push(match.block)
-      else appendLine(blocks, this.#line(lines[at]!))
+      else appendLine(lines[at]!, (text) => this.#line(text))
       at = match?.end ?? at + 1
     }
     return blocks
@@ -59,7 +75,12 @@ class Parser {
   #line(text: string): Inline[] {
     const [markers, links] = [text.match(/[*_~`@[]/g)?.length ?? 0, text.match(/https?:\/\//gi)?.length ?? 0]
     if (markers + links === 0 || !this.#spend('links', links)) return [{ kind: 'text', text }]
-    if (this.#spend('markers', markers)) return parseInline(text, this.mentions)
+    if (this.#spend('markers', markers)) {
+      const nodes = parseInline(text, this.mentions)
+      // Without its markers, the parts of a line can join into one long grapheme cluster.
+      const shown = nodes.map((node) => toText(node, { nameOf: String })).join('')
+      if (limitGraphemes(shown) === shown && this.#spend('mentions', nodes.flatMap(mentionsOf).length)) return nodes
+    }
     return splitLinks(text).map(({ text, href }) => (href ? { kind: 'link', text, href } : { kind: 'text', text }))
   }
 
@@ -99,13 +120,6 @@ class Parser {
   }
 }
 
-/** Continues the last block if it is a paragraph, and otherwise starts one. */
-function appendLine(blocks: Block[], line: Inline[]): void {
-  const last = blocks.at(-1)
-  if (last?.kind === 'paragraph') append(last.children, [{ kind: 'text', text: '\n' }, ...line])
-  else blocks.push({ kind: 'paragraph', children: append([], line) })
-}
-
 /** Appends nodes, and joins adjacent texts. */
 function append(nodes: Inline[], more: Inline[]): Inline[] {
   for (const node of more) {
@@ -118,6 +132,13 @@ function append(nodes: Inline[], more: Inline[]): Inline[] {
 
 /** Parses a message's text. `@id` is a mention only for the users in `mentions`. */
 export function parseMarkup(text: string, mentions: readonly string[] = []): Block[] { return new Parser(mentions).blocks(text.split('\n'), 0) }
+
+/** Returns what is shown of a message until the reader asks for more. A code block that it cuts is closed. */
+export function excerpt(text: string): string {
+  const start = firstBlock(text)
+  if (start === text) return text
+  return start.split(FENCE).length % 2 === 0 ? `${start.trimEnd()}\n${FENCE}` : start.trimEnd()
+}
 
 export interface UserNames { nameOf(userId: string): string }
 
@@ -139,17 +160,18 @@ function toText(node: Block | Inline, names: UserNames): string {
   }
 }
 
-/** Returns a message's text without its formatting and with the names of mentioned users, for previews. */
+/** Returns the start of a message's text without its formatting and with the names of mentioned users, for previews. */
 export function plainText({ text, mentions }: { text: string; mentions?: readonly string[] | undefined }, names: UserNames): string {
-  return parseMarkup(text, mentions).map((block) => toText(block, names)).join('\n')
+  return shorten(parseMarkup(excerpt(text), mentions).map((block) => toText(block, names)).join('\n'))
 }
 
 /** Returns those of `members` whom the text mentions outside code, in order. */
 export function mentionedIn(text: string, members: readonly string[]): string[] {
-  const visit = (node: Block | Inline): string[] => {
-    if (node.kind === 'mention') return [node.user]
-    if (node.kind === 'list') return node.items.flatMap(({ children }) => children.flatMap(visit))
-    return 'children' in node ? node.children.flatMap(visit) : []
-  }
-  return [...new Set(parseMarkup(text, members).flatMap(visit))]
+  return [...new Set(parseMarkup(text, members).flatMap(mentionsOf))]
+}
+
+function mentionsOf(node: Block | Inline): string[] {
+  if (node.kind === 'mention') return [node.user]
+  if (node.kind === 'list') return node.items.flatMap(({ children }) => children.flatMap(mentionsOf))
+  return 'children' in node ? node.children.flatMap(mentionsOf) : []
 }

@@ -5,6 +5,7 @@
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
   import type { Conversation, Message } from '@synod/sdk'
+  import LongText from '../../ui/LongText.svelte'
   import Boundary from '../common/Boundary.svelte'
   import Bubble from '../message/Bubble.svelte'
   import type { Chat } from '../chat.svelte'
@@ -80,7 +81,7 @@
       {#each items as item (item.key)}
         <Boundary what="message">
           {#if item.kind === 'day'}<h2 class="note">{formatDay(item.at)}</h2>
-          {:else if item.kind === 'note'}<p class="note" dir="auto">{item.text}</p>
+          {:else if item.kind === 'note'}<p class="note" dir="auto"><LongText text={item.text} moreLabel={t('text.more')} /></p>
           {:else if item.kind === 'message' || item.kind === 'waiting'}
             <Bubble {chat} {conversation} {item} {reply} {edit} inThread />
             {#if item.message === view.root}<p class="note count">{t('thread.replies', { count: view.replies.length })}</p>{/if}

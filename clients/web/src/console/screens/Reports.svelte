@@ -4,7 +4,9 @@
 -->
 <script lang="ts">
   import { SvelteMap, SvelteSet } from 'svelte/reactivity'
+  import { limitGraphemes } from '@synod/sdk/server'
   import { safeFileName, saveBlob } from '../../ui/download'
+  import LongText from '../../ui/LongText.svelte'
   import { attempt, type Schemas } from '../api'
   import type { Model } from '../model.svelte'
   import Badge from '../parts/Badge.svelte'
@@ -46,6 +48,8 @@
   }
 </script>
 
+{#snippet longText(text: string)}<LongText text={limitGraphemes(text)} moreLabel={t('reports.more')} />{/snippet}
+
 <Polled {poll}>
   {#snippet children({ reports, next })}
     {#each reports as report (report.id)}
@@ -57,7 +61,7 @@
         </div>
         {#if report.messageText}
           <!-- svelte-ignore a11y_no_noninteractive_tabindex (a keyboard must be able to scroll it) -->
-          <blockquote dir="auto" tabindex="0">{report.messageText}</blockquote>
+          <blockquote dir="auto" tabindex="0">{@render longText(report.messageText)}</blockquote>
         {/if}
         <dl class="facts">
           {#if report.senderName}<dt>{t('reports.senderName')}</dt><dd class="foreign">{report.senderName}</dd>{/if}
@@ -73,12 +77,14 @@
           {#each report.attachments.filter((name) => !report.attachmentURI.includes(name) && !report.files.some((file) => file.name === name)) as name}
             <dt>{t('reports.attachment')}</dt><dd class="foreign">{fileName(name)}</dd>
           {/each}
-          {#each report.attachmentURI as uri}<dt>{t('reports.uri')}</dt><dd class="foreign"><code>{uri}</code></dd>{/each}
+          {#if report.attachmentURI.length > 0}
+            <dt>{t('reports.uri')}</dt><dd class="foreign uris"><code>{@render longText(report.attachmentURI.join('\n'))}</code></dd>
+          {/if}
           {#if report.mentions.length > 0}<dt>{t('reports.mentions')}</dt><dd class="foreign">{formatList(report.mentions)}</dd>{/if}
           {#if report.custom}
             <dt>{t('reports.custom')}</dt>
             <!-- svelte-ignore a11y_no_noninteractive_tabindex (a keyboard must be able to scroll it) -->
-            <dd><pre tabindex="0"><code>{prettyJson(report.custom)}</code></pre></dd>
+            <dd><pre tabindex="0"><code>{@render longText(prettyJson(report.custom))}</code></pre></dd>
           {/if}
           {#each report.reactions as { userId, reaction }}
             <dt>{t('reports.reaction')}</dt>
@@ -91,7 +97,7 @@
             </dd>
           {/each}
           <dt>{t('reports.reporter')}</dt><dd class="foreign">{report.reporterId}</dd>
-          <dt>{t('reports.reason')}</dt><dd class="foreign">{report.reason || '–'}</dd>
+          <dt>{t('reports.reason')}</dt><dd class="foreign">{@render longText(report.reason || '–')}</dd>
           <dt>{t('column.created')}</dt><dd>{formatTime(report.createdAt)}</dd>
         </dl>
         <div class="actions">
@@ -110,6 +116,7 @@
 <style>
   .facts { align-items: baseline; }
   dd.actions { align-items: baseline; justify-content: start; gap: 0.2rem 0.7rem; }
+  .uris { white-space: pre-line; }
   dd span { min-width: 0; }
   blockquote, pre {
     max-height: 24rem; margin: 0; padding: 0.6rem 0.9rem; overflow: auto; border-radius: 0.6rem; overflow-wrap: anywhere; white-space: pre-wrap;

@@ -1,4 +1,4 @@
-<!-- Finds users by the start of their id, and suspends, signs out or deletes them. -->
+<!-- Finds users by the start of their id, and suspends, signs out or deletes them or their direct conversations. -->
 <script lang="ts">
   import Confirm from '../../ui/Confirm.svelte'
   import { attempt } from '../api'
@@ -19,6 +19,7 @@
   let prefix = $state('')
   let cursors = $state<string[]>([])
   let deleting = $state<{ user: string; erase: boolean }>()
+  let conversation = $state<{ userId: string; peerId: string }>()
   const poll = new Poll((query) => model.api.call('get', '/v1/admin/users', { query }), INTERVAL_MS, () => ({ prefix, after: cursors.at(-1), limit: 50 }))
 
   const suspend = (user: string) =>
@@ -32,6 +33,11 @@
     const { user, erase } = deleting!
     await model.api.call('delete', '/v1/admin/users/{user}', { path: { user }, query: { messages: erase ? 'erase' : 'keep' } })
     poll.refresh()
+  }
+
+  async function removeConversation() {
+    const { userId, peerId } = conversation!
+    await model.api.call('delete', '/v1/admin/conversations', { query: { userId: userId.trim(), peerId: peerId.trim() } })
   }
 </script>
 
@@ -64,6 +70,18 @@
     </div>
   {/snippet}
 </Polled>
+<div class="actions">
+  <button class="bad" onclick={() => (conversation = { userId: '', peerId: '' })}>{t('users.endConversation')}</button>
+</div>
+
+{#if conversation}
+  <Confirm title={t('users.endConversation')} action={t('users.delete')} disabled={!conversation.userId || !conversation.peerId}
+    confirm={() => attempt(removeConversation)} close={() => (conversation = undefined)}>
+    <p>{t('users.endConversationText')}</p>
+    <label class="field">{t('users.firstUser')}<input bind:value={conversation.userId} autocapitalize="none" spellcheck="false" /></label>
+    <label class="field">{t('users.secondUser')}<input bind:value={conversation.peerId} autocapitalize="none" spellcheck="false" /></label>
+  </Confirm>
+{/if}
 
 {#if deleting}
   <Confirm title={t('users.deleteTitle')} action={t('users.delete')} confirm={() => attempt(remove)} close={() => (deleting = undefined)}>

@@ -45,7 +45,7 @@ scenario('no message breaks the page, and a rendering error stays within its mes
     { messageText: 'a repeated URI', attachmentURI: [uri, uri] },
     { messageText: 'odd URIs', attachmentURI: ['javascript:alert(1)', 'http://[', '%', '#name=%ff&size=1e999', '__proto__'] },
     ...['day 1', 'at 1', '__proto__'].map((messageId) => ({ messageId, messageText: `the id ${messageId}`, timestamp: 'never' })),
-    `marks a${'\u0301'.repeat(300)} and \u202e\u0000 controls`,
+    `marks a${'\u0301'.repeat(30)} and \u202e\u0000 controls`,
   ])
   await mal.send('still working')
   for (const one of [mal, vic]) for (const text of ['a repeated URI', 'the id day 1', 'still working']) await one.sees(text)

@@ -1,13 +1,13 @@
-// New devices, verified contacts, and receipts for messages that could not be decrypted.
+// New and approved devices, verified contacts, and receipts for messages that could not be decrypted.
 
 import assert from 'node:assert/strict'
-import { inspect } from '../support/browser.mjs'
+import { inspect, screenshot } from '../support/browser.mjs'
 import { waitForKeyPackages } from '../support/encryption.mjs'
-import { account, join, peer, peerDevice, rustDevice, scenario } from '../support/harness.mjs'
+import { account, join, newDevice, passwordOf, peer, peerDevice, rustDevice, scenario } from '../support/harness.mjs'
 
 const direct = (name) => ({ kind: 'direct', name })
 
-scenario('new devices are announced, and those of a verified contact pause sending, also in a group', async () => {
+scenario('new devices are announced, and those of a verified contact pause sending until they are approved', async () => {
   const [vera, vince] = await Promise.all([join('vera'), peer('vince'), account('viggo', { displayName: `<i>${'W'.repeat(50)}` })])
   const { page } = vera
   const button = (name) => page.getByRole('button', { name, exact: true })
@@ -29,16 +29,16 @@ scenario('new devices are announced, and those of a verified contact pause sendi
   const phone = await rustDevice('viggo', 'vera')
   phone.send('from a new phone')
   await page.getByText(/A new device of .*viggo.* can read/).waitFor()
-  await vera.send('waits for a comparison')
-  await vera.seesState('waits for a comparison', 'paused')
-  await page.getByText('Sending is paused').waitFor()
+  await vera.send('waits for an approval')
+  await vera.seesState('waits for an approval', 'paused')
+  await page.getByText('has a device that they must approve').waitFor()
   await inspect(page, 'paused')
-  assert.ok(!viggo.output.some(({ received }) => received === 'waits for a comparison'))
-  await button('Compare again').click()
-  assert.equal(await shownNumber(), await phone.number())
-  await button('The numbers match').click()
-  await page.keyboard.press('Escape')
-  await phone.receives('waits for a comparison')
+  assert.ok(!viggo.output.some(({ received }) => received === 'waits for an approval'))
+  await viggo.run(`/approve ${(await phone.run('/identity', 'identity')).code}`, 'granted')
+  await phone.run('/wait-approved', 'approved')
+  phone.send('approved now')
+  await phone.receives('waits for an approval')
+  await button('Encrypted and verified').waitFor()
 
   const group = await vince.client.createGroup('Vault', ['vera', 'viggo'])
   await vince.client.encrypt(group)
@@ -54,23 +54,65 @@ scenario('new devices are announced, and those of a verified contact pause sendi
   await inspect(page, 'verify-group')
   // A number that changes while it is shown cannot be confirmed by mistake.
   const tablet = await peerDevice('vince')
+  await tablet.client.identity.reset()
   await tablet.send(group, 'from a new tablet')
   await button('Show the new number').waitFor()
   await page.keyboard.press('Escape')
   await page.getByText('A new device of vince can read').waitFor()
   await vera.send('sent anyway')
   await vera.seesState('sent anyway', 'paused')
+  await button('Compare again').waitFor()
+  await screenshot(page, 'identity-changed')
   await button('Send anyway').click()
   await page.getByRole('dialog').getByRole('button', { name: 'Send anyway' }).click()
   await tablet.sees(group, 'sent anyway')
   await button('Encrypted, not verified').waitFor()
 
-  await (await peerDevice('vera')).send('viggo', 'from my other device')
+  const unknown = await peerDevice('vera')
+  await unknown.send('viggo', 'from my other device')
   await viggo.receives('from my other device')
   await viggo.run('/queue waits in Rust', 'queued')
   await viggo.waitForOutput(({ paused }) => paused?.includes('vera'))
   await vera.openDirect('viggo')
   await page.getByText('A new device of yours can read').waitFor()
+  await unknown.client.close() // Its token function would sign it in again.
+  await button('Review your devices').click()
+  await button('Sign out Node.js').click()
+  await page.keyboard.press('Escape')
+  await vera.send('signed it out')
+  await vera.sees('waits in Rust')
+  await page.getByText('An unapproved device of vera was in this conversation').waitFor()
+  await inspect(page, 'lasting-warning')
+  await button('Dismiss the warning').click()
+  await button('Encrypted and verified').waitFor()
+})
+
+scenario('a browser and a Rust device approve each other, before and after a reset', async () => {
+  await account('wendy', { password: passwordOf('wendy') })
+  const laptop = await rustDevice('wendy', 'nobody')
+  await waitForKeyPackages({ name: 'wendy' }, 'wendy')
+  const { page } = await newDevice({ name: 'wendy' })
+  const button = (name) => page.getByRole('button', { name, exact: true })
+  await button('Settings').click()
+  await page.getByRole('button', { name: 'Your devices' }).click()
+  await page.getByText('Not approved', { exact: true }).waitFor()
+  await inspect(page, 'approval-code')
+  await laptop.run(`/approve ${await page.getByLabel('Approval code').textContent()}`, 'granted')
+  await page.getByText('Approved', { exact: true }).nth(1).waitFor()
+
+  await button('Reset my identity').click()
+  await button('Reset').click()
+  await button('Reset').waitFor({ state: 'hidden' })
+  const { identity, code } = await laptop.run('/identity', 'identity')
+  assert.equal(identity, 'superseded')
+  await page.getByLabel('Approval code').fill('0'.repeat(24))
+  await button('Approve the device').click()
+  await page.getByText('None of your devices shows this code').waitFor()
+  await inspect(page, 'approve-device')
+  await page.getByLabel('Approval code').fill(code)
+  await button('Approve the device').click()
+  await laptop.run('/wait-approved', 'approved')
+  await page.getByText('Approved', { exact: true }).nth(1).waitFor()
 })
 
 scenario('a message that a device could not decrypt is not read, even after a later one is', async () => {

@@ -1,0 +1,80 @@
+// Tests of whole clients whose messages wait for decryption while something else happens.
+
+import { expect, onTestFinished, test, vi } from 'vitest'
+import type { Client } from '../client.js'
+import * as connection from '../connection.js'
+import { Engine } from '../engine.js'
+import { memoryStorage } from '../storage/memory.js'
+import { QUEUE_BYTES_MAX, TURN_MS } from './decryption-queue.js'
+import { eventually, node, open, send, start, texts } from './fake-clients.js'
+import { MlsGroupState } from './group-state.js'
+
+const BACKLOG = [...'abcdefgh']
+
+/** Leaves a backlog for Anna, who takes a turn for each message. `meanwhile` runs while she decrypts the second one. */
+async function prepareBacklog(meanwhile = async (_: Client) => {}) {
+  const storage = memoryStorage()
+  const { anna, ben } = await start(undefined, storage)
+  await anna.close()
+  for (const text of BACKLOG) await send(ben, text)
+  await ben.close()
+  const now = performance.now.bind(performance)
+  const { decrypt } = MlsGroupState.prototype
+  let decrypted = 0
+  let client: Client
+  vi.spyOn(performance, 'now').mockImplementation(() => now() + TURN_MS * decrypted)
+  vi.spyOn(MlsGroupState.prototype, 'decrypt').mockImplementation(async function (this: MlsGroupState, ...args) {
+    decrypted += 1
+    if (decrypted === 2) await meanwhile(client)
+    return decrypt.apply(this, args)
+  })
+  onTestFinished(() => { vi.restoreAllMocks() })
+  const connect = vi.mocked(connection.connect).mockClear()
+  /** Resolves with the texts of the message events, up to the end of the backlog. */
+  const receive = async () => {
+    const received: string[] = []
+    client = await open(storage)
+    client.on('message', ({ message, own }) => own || received.push(message.text))
+    await eventually(() => received).toContain(BACKLOG.at(-1))
+    return received
+  }
+  return { connect, receive }
+}
+
+test('a late frame of a replaced connection does not overtake the backlog', async () => {
+  const dispatch = vi.spyOn(Engine.prototype, 'dispatch')
+  let finishDial: () => void
+  const dial = new Promise<void>((resolve) => { finishDial = resolve })
+  const { connect, receive } = await prepareBacklog(async () => {
+    dispatch.mockClear()
+    finishDial()
+    await eventually(() => dispatch.mock.calls.map(([event]) => event.kind)).toContain('opened')
+    old.onFrame({ type: 'deliver', messages: node.log.messages.slice(-1) })
+  })
+  const old = node.connect()
+  old.send = ({ type }) => {
+    if (type !== 'hello') return
+    old.onFrame({ type: 'welcome', user: 'anna', device: '', node: 2, resume: '', nodes: [] })
+    old.onFrame({ type: 'deliver', messages: node.log.messages.slice(0, -1) })
+    old.onFrame({ type: 'goAway', resume: '', nodes: [] })
+  }
+  connect.mockResolvedValueOnce(old).mockImplementationOnce(() => dial.then(() => node.connect()))
+  expect(await receive()).toEqual(BACKLOG)
+})
+
+test('a history page and an own message do not hide the backlog', async () => {
+  let overtaking: Promise<unknown> | undefined
+  const { receive } = await prepareBacklog(async (anna) => {
+    overtaking = Promise.all([texts(anna), send(anna, 'own').then((own) => anna.markRead(own))])
+  })
+  expect(await receive()).toEqual(BACKLOG)
+  await overtaking
+})
+
+test('a backlog that does not fit in the queue arrives on a second connection', async () => {
+  const { connect, receive } = await prepareBacklog()
+  // Decryption discards this text.
+  node.log.messages.at(-4)!.text = 'x'.repeat(QUEUE_BYTES_MAX / 2)
+  expect(await receive()).toEqual(BACKLOG)
+  expect(connect).toHaveBeenCalledTimes(2)
+})
