@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn erasing_a_message_preserves_its_chain_value() {
-        let (message, mut erased) = (message(), message());
+        let mut erased = message();
+        let message = message();
         erased.erased = Some(message.digest());
         erased.body =
             Body { client_timestamp: message.body.client_timestamp.clone(), ..Body::default() };

@@ -260,7 +260,9 @@ pub struct Cursor {
 impl Cursor {
     /// Creates the cursor of a device that has confirmed nothing yet.
     pub fn new(user: UserId) -> Self {
-        let (delivered, read, public_read) = (Seq(0), Seq(0), Seq(0));
+        let delivered = Seq(0);
+        let read = Seq(0);
+        let public_read = Seq(0);
         Self { user, delivered, foreground: Seq(0), read, public_read, changes: ChangeNumber(0) }
     }
 }
@@ -375,8 +377,8 @@ impl Conversation {
 
     /// Returns the members who have publicly read message `seq`, sorted by id.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        let (mut readers, watermarks) =
-            (self.members_at_or_past(seq, |progress| progress.public_read), self.watermarks());
+        let mut readers = self.members_at_or_past(seq, |progress| progress.public_read);
+        let watermarks = self.watermarks();
         readers.retain(|user| !watermarks.is_unreadable_for(seq, user));
         readers
     }

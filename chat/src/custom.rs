@@ -52,7 +52,9 @@ impl CustomData {
     /// If `text` is not a JSON object within the limits.
     pub fn parse(text: &str) -> Result<Self, CustomDataError> {
         let mut compact = String::with_capacity(text.len().min(CUSTOM_BYTES_MAX));
-        let (mut in_string, mut escaped, mut depth) = (false, false, 0_usize);
+        let mut in_string = false;
+        let mut escaped = false;
+        let mut depth = 0_usize;
         for character in text.chars() {
             match character {
                 _ if escaped => escaped = false,

@@ -103,7 +103,8 @@ mod tests {
     fn reports_are_numbered_once_and_bounded_per_reporter() {
         let user = UserId::parse("alice").expect("valid");
         let conversation = ConversationId::direct(&user, &user);
-        let (mut last, mut open) = (7, OpenReports::new());
+        let mut last = 7;
+        let mut open = OpenReports::new();
         let mut create = |seq: u64| {
             let report = Report {
                 reporter: user.clone(),

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn direct_id_is_symmetric() {
-        let (alice, bob) = (user("alice"), user("bob"));
+        let alice = user("alice");
+        let bob = user("bob");
         assert_eq!(ConversationId::direct(&alice, &bob), ConversationId::direct(&bob, &alice));
         assert_ne!(ConversationId::direct(&alice, &bob), ConversationId::direct(&alice, &alice));
     }

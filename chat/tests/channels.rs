@@ -69,7 +69,8 @@ impl Channel {
     }
 
     fn run(&mut self, command: Command) -> ApplyResult {
-        let (id, rows) = (ConversationId::group(&news()), self.prefetch(&command));
+        let id = ConversationId::group(&news());
+        let rows = self.prefetch(&command);
         let before = self.state.clone();
         let applied = apply(&mut self.state, id, Timestamp(1), command, &rows);
         let writes = &applied.writes;
@@ -234,7 +235,9 @@ fn channel_has_read_markers_but_no_receipts() {
     let sent = channel.accept(post("alice")).outcome;
     assert!(matches!(sent, Outcome::Accepted(info) if info.delivered == Seq(0)));
     channel.accept(set_role("alice", "bob", Role::Admin));
-    let (bob, device, change) = (user("bob"), device("bob"), ChangeNumber(1));
+    let bob = user("bob");
+    let device = device("bob");
+    let change = ChangeNumber(1);
     let confirm_changes = Command::ConfirmChanges { user: bob.clone(), device, change };
     assert!(channel.accept(confirm_changes).writes.is_empty());
     assert!(channel.accept(confirm("bob", 1, false)).writes.is_empty());
@@ -366,7 +369,8 @@ proptest! {
         let mut channel = Channel::new(&["bob", "carol"]);
         let mut model = BTreeMap::from(["alice", "bob", "carol"].map(|name| (user(name), Seq(0))));
         for (kind, by, number) in steps {
-            let (by, other) = (USERS[by], USERS[number]);
+            let by = USERS[by];
+            let other = USERS[number];
             let role = channel.members.get(&user(by)).map(|row| row.member.role);
             let command = match kind {
                 0 => post(by),

@@ -139,7 +139,8 @@ impl Harness {
         let command = self.command(step, direct);
         let prefetched = self.prefetch(&command);
         let later = if let Step::Expire { later, .. } = step { *later } else { 0 };
-        let (before, at) = (self.machine.clone(), Timestamp(at + later));
+        let before = self.machine.clone();
+        let at = Timestamp(at + later);
         let applied = apply(&mut self.machine, self.id, at, command.clone(), &prefetched);
 
         let mut replica = before.clone();

@@ -22,7 +22,9 @@ fn fill(mut add: impl FnMut(u64) -> Outcome) -> (usize, &'static str) {
 
 #[test]
 fn blocks_are_bounded() {
-    let (mut state, at, origin) = (None, Timestamp(1), AccountOrigin::Password);
+    let mut state = None;
+    let at = Timestamp(1);
+    let origin = AccountOrigin::Password;
     let create = UserCommand::Create { password_hash: String::new(), origin };
     apply_user(&mut state, at, &create, false);
     let (accepted, code) = fill(|number| {
@@ -37,7 +39,8 @@ fn blocks_are_bounded() {
 
 #[test]
 fn open_reports_are_bounded() {
-    let (mut last, mut open) = (0, OpenReports::new());
+    let mut last = 0;
+    let mut open = OpenReports::new();
     let conversation = ConversationId::direct(&user("ann"), &user("ben"));
     let filled = fill(|number| {
         let report = Report {
@@ -57,8 +60,10 @@ fn open_reports_are_bounded() {
 
 #[test]
 fn revoked_invitations_are_bounded() {
-    let (group, at) = (GroupId::parse("team").expect("valid"), Timestamp(1));
-    let (id, mut state) = (ConversationId::group(&group), None);
+    let group = GroupId::parse("team").expect("valid");
+    let at = Timestamp(1);
+    let id = ConversationId::group(&group);
+    let mut state = None;
     let mut rows = PrefetchedRows::default();
     let create = Command::CreateGroup {
         group,

@@ -64,7 +64,8 @@ fn run(script: &str) -> String {
 }
 
 fn first_difference(one: &str, other: &str) -> Option<usize> {
-    let (mut one, mut other) = (one.lines(), other.lines());
+    let mut one = one.lines();
+    let mut other = other.lines();
     (1..).find_map(|number| match (one.next(), other.next()) {
         (None, None) => Some(None),
         (one, other) if one != other => Some(Some(number)),

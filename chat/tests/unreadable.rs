@@ -69,7 +69,8 @@ impl Group {
     fn apply(&mut self, command: Command) {
         let before =
             self.0.as_ref().map(|state| state.member_histories.clone()).unwrap_or_default();
-        let (id, prefetched) = (ConversationId::group(&team()), PrefetchedRows::default());
+        let id = ConversationId::group(&team());
+        let prefetched = PrefetchedRows::default();
         let applied = apply(&mut self.0, id, Timestamp(1), command, &prefetched);
         assert!(matches!(applied.outcome, Outcome::Accepted(_)), "{:?}", applied.outcome);
         let has_changed = before != self.state().member_histories;
@@ -82,7 +83,9 @@ impl Group {
     }
 
     fn confirm(&mut self, by: (&str, u64), seq: u64, hidden: bool, unreadable: &[(u64, u64)]) {
-        let (user, device, unreadable) = (user(by.0), DeviceId(by.1), ranges(unreadable));
+        let user = user(by.0);
+        let device = DeviceId(by.1);
+        let unreadable = ranges(unreadable);
         self.apply(Command::Confirm {
             user,
             device,
@@ -99,11 +102,14 @@ impl Group {
 
     /// Returns Ann's messages that all others have read, and checks that every report agrees.
     fn read_by_all(&self) -> Vec<u64> {
-        let (state, ann) = (self.state(), user("ann"));
-        let (view, watermarks) = (state.view(state.members.keys()), state.watermarks());
+        let state = self.state();
+        let ann = user("ann");
+        let view = state.view(state.members.keys());
+        let watermarks = state.watermarks();
         assert_eq!(view.watermarks(), watermarks);
         let is_read = |seq: &u64| {
-            let (seq, is_read) = (Seq(*seq), watermarks.is_read(Seq(*seq), &ann));
+            let is_read = watermarks.is_read(Seq(*seq), &ann);
+            let seq = Seq(*seq);
             assert_eq!(
                 seq <= watermarks.read(&ann) && !watermarks.unreadable(&ann).contains(seq),
                 is_read

@@ -42,7 +42,8 @@ mod tests {
         /// Each scan reads large blocks and then small ones, which cannot reuse the former's space.
         const BLOCK_BYTES: [usize; 2] = [5_120, 2_560];
         super::configure_allocator();
-        let (cache, all_done) = (Mutex::new(vec![Vec::new(); BLOCKS]), Barrier::new(THREADS));
+        let cache = Mutex::new(vec![Vec::new(); BLOCKS]);
+        let all_done = Barrier::new(THREADS);
         let before = resident_bytes();
         let scan_then_idle = |thread: usize| {
             let mut cache = cache.lock();

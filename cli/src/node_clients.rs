@@ -42,10 +42,12 @@ impl NodeClients {
     /// Starts with the addresses from the command line or the context.
     pub(crate) fn from_args(admin: &AdminArgs) -> Result<NodeClients, Failure> {
         let (target, context) = context::resolve(&admin.cluster)?;
-        let (ca_pem, token) = (target.ca_pem()?, operator_token(admin)?);
+        let ca_pem = target.ca_pem()?;
+        let token = operator_token(admin)?;
         // Report an unusable CA certificate now, instead of as a failure of every node.
         client::Config::new(Vec::new(), ca_pem.clone()).tls()?;
-        let (known, clients) = (target.nodes.into_iter().collect(), BTreeMap::new());
+        let known = target.nodes.into_iter().collect();
+        let clients = BTreeMap::new();
         // After all nodes have changed address, an operator can pass one `--addr` together with the
         // stale `--ctx`. Update that context only if its own token is used: by accepting it, the
         // nodes prove that they belong to its cluster.
@@ -112,7 +114,8 @@ impl NodeClients {
         with_metrics: bool,
     ) -> Result<Vec<StatusWithMetrics>, Failure> {
         let deadline = Instant::now() + time_limit;
-        let (mut known, mut clients) = (self.known.clone(), BTreeMap::new());
+        let mut known = self.known.clone();
+        let mut clients = BTreeMap::new();
         let mut replies: Vec<StatusWithMetrics> = Vec::new();
         let query = |address: Address| self.query_node(address, deadline, with_metrics);
         let mut pending: FuturesUnordered<_> =
@@ -130,7 +133,8 @@ impl NodeClients {
             replies.push(reply);
         }
         drop(pending);
-        (self.known, self.clients) = (known, clients);
+        self.known = known;
+        self.clients = clients;
         let statuses = || replies.iter().map(|((_, status), _)| status);
         let is_refused =
             statuses().any(|status| matches!(status, Err(NodeRequestError::Status(_, 401))));
@@ -206,7 +210,8 @@ pub(crate) async fn refresh_context(admin: &AdminArgs) {
 /// Returns the addresses at which a node with a certificate from this CA responds. Needs no
 /// operator token.
 pub(crate) async fn responding_addresses(addresses: Vec<Address>, ca_pem: Vec<u8>) -> Vec<Address> {
-    let (known, clients) = (BTreeSet::new(), BTreeMap::new());
+    let known = BTreeSet::new();
+    let clients = BTreeMap::new();
     let nodes = NodeClients { ca_pem, token: "nobody".to_owned(), known, clients, context: None };
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let replies =

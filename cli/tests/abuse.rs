@@ -72,8 +72,8 @@ impl Target<'_> {
     /// Opens a binary connection, and presents `token`.
     async fn connect(&self, kind: TransportKind, token: &str) -> Connection {
         let ca = std::fs::read(&self.cluster.ca).expect("the CA");
-        let (tls, address) =
-            (ClientTls::from_ca_pem(&ca).expect("valid"), self.cluster.nodes[0].client);
+        let tls = ClientTls::from_ca_pem(&ca).expect("valid");
+        let address = self.cluster.nodes[0].client;
         let dialed = match kind {
             TransportKind::Quic => dial::quic(&tls, address).await,
             _ => dial::websocket(&tls, address, Encoding::Binary, None).await,
@@ -96,7 +96,8 @@ impl Connection {
     ) -> Vec<server_frame::Frame> {
         let frames = frames.into_iter().chain([client_frame::Frame::Ping(Ping { tag: 0 })]);
         let encode = |frame| ClientFrame { frame: Some(frame) }.encode_to_vec().into();
-        let (mut frames, mut received) = (frames.map(encode).collect(), Vec::new());
+        let mut frames = frames.map(encode).collect();
+        let mut received = Vec::new();
         let receive = async {
             loop {
                 let frame = self.0.reader.next().await.expect("readable").expect("open");

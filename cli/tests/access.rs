@@ -66,7 +66,8 @@ fn prepare_node(home: &TestHome, number: usize) -> (TestNode, RestClient) {
     let issuers = ["app", "other"].map(|issuer| {
         format!("[[auth.issuers]]\nissuer = \"{issuer}\"\naudience = \"synod\"\nkeys = {keys:?}\n")
     });
-    let (test_node, node) = (TestNode::prepare_with(home, number, &issuers.concat()), free());
+    let test_node = TestNode::prepare_with(home, number, &issuers.concat());
+    let node = free();
     let text =
         std::fs::read_to_string(test_node.config_path()).expect("the configuration file exists");
     std::fs::write(test_node.config_path(), text.replace("audience", "# audience"))
@@ -84,7 +85,8 @@ fn issuer_key() -> Ed25519KeyPair {
 
 fn jwt(issuer: &str, user: &str, lifetime: Duration) -> String {
     let now_ms = SystemClock.now().0;
-    let (iat, exp) = (now_ms as f64 / 1000.0, now_ms / 1000 + lifetime.as_secs());
+    let iat = now_ms as f64 / 1000.0;
+    let exp = now_ms / 1000 + lifetime.as_secs();
     let claims = json!({ "iss": issuer, "aud": "synod", "sub": user, "iat": iat, "exp": exp });
     let encode = |value: Value| URL_SAFE_NO_PAD.encode(value.to_string());
     let signed = format!("{}.{}", encode(json!({ "alg": "EdDSA" })), encode(claims));
@@ -248,7 +250,8 @@ async fn a_connection_closes_when_its_token_expires(config: &Config) {
 
 /// Opens a WebSocket with a short-lived token of `iris`, then presents `next` on it.
 async fn connect(config: &Config, encoding: Encoding, next: Option<String>) -> FramedConnection {
-    let (tls, first) = (config.tls().expect("PEM"), jwt("app", "iris", SHORT));
+    let tls = config.tls().expect("PEM");
+    let first = jwt("app", "iris", SHORT);
     let conn = transport::dial::websocket(&tls, config.nodes[0], encoding, Some(&first)).await;
     let mut conn = conn.expect("the node accepts connections");
     if let Some(token) = next {

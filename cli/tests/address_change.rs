@@ -115,8 +115,10 @@ fn nodes_that_move_together_find_each_other_through_a_peer() {
 
     // A context whose own token was not used is not updated: it may belong to another cluster.
     let contexts = home.dir.path().join("config/synod/contexts");
-    let (other, token) = (contexts.join("other.toml"), contexts.join("synod.operator"));
-    let (ca, token) = (cluster.ca.to_str().expect("plain"), token.to_str().expect("plain"));
+    let other = contexts.join("other.toml");
+    let token = contexts.join("synod.operator");
+    let ca = cluster.ca.to_str().expect("plain");
+    let token = token.to_str().expect("plain");
     let text = format!("nodes = [\"127.0.0.1:9\"]\nca = \"{ca}\"\n");
     std::fs::write(&other, &text).expect("writable");
     let address = cluster.nodes[2].client.to_string();

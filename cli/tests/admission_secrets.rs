@@ -23,7 +23,8 @@ fn claims_and_join_tokens_end_when_revoked_or_with_their_creator() {
         run_as(name, &["operator", "claim", text(claim, "secret"), "--name", name]).is_some()
     };
     let as_eve = |args: &[&str]| run_as("eve", args).expect("eve is an operator");
-    let (invite, join_token) = (["operator", "invite"], ["node", "join-token"]);
+    let invite = ["operator", "invite"];
+    let join_token = ["node", "join-token"];
     assert!(redeem(&cluster.run_ok(&invite), "eve"));
     assert!(redeem(&as_eve(&invite), "friend"));
     as_eve(&["api-key", "create", "backend"]);

@@ -34,8 +34,8 @@ fn keys_work_on_every_node_until_revoked_and_leave_an_audit_trail() {
         nodes[0].register("ann", "a long password").await;
         nodes[0].session("ann", "a long password").await
     });
-    let (key, narrow) =
-        (create_api_key(&cluster, "backend", &[]), create_api_key(&cluster, "feed", &["events"]));
+    let key = create_api_key(&cluster, "backend", &[]);
+    let narrow = create_api_key(&cluster, "feed", &["events"]);
     let ann = as_user(&key, "ann");
     for node in nodes {
         assert_eq!(code(node, PATH, &ann), "ok");

@@ -88,10 +88,8 @@ fn report_keeps_what_was_seen_until_it_is_closed_and_reactions_can_be_removed() 
     let uri = backend.ok(Some("eve"), "POST /asset", json!({ "evidence": 1 }))["uri"].take();
     let fields =
         json!({ "attachmentURI": [uri], "custom": { "card": "scam" }, "mentions": ["bob"] });
-    let (bad, good) = (
-        backend.send("eve", "team", "bad", fields),
-        backend.send("bob", "team", "good", json!({})),
-    );
+    let bad = backend.send("eve", "team", "bad", fields);
+    let good = backend.send("bob", "team", "good", json!({}));
     for (id, reaction) in [(&bad, "+1"), (&good, "scam.example/1"), (&good, "scam.example/2")] {
         backend.ok(
             Some("eve"),

@@ -27,7 +27,8 @@ fn authenticate(
 fn authenticate_at(home: &TestHome, address: &str, ca: &str, user: &str, command: &str) {
     let password = home.dir.path().join("password");
     std::fs::write(&password, "correct horse battery").expect("writable");
-    let (password, token) = (password.to_str().expect("plain"), token_path(home, user));
+    let password = password.to_str().expect("plain");
+    let token = token_path(home, user);
     let connection_args = ["--addr", address, "--ca", ca, "--token-file", &token];
     let output =
         home.run(&[&[command, user, "--password-file", password][..], &connection_args].concat());
@@ -60,7 +61,8 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
         authenticate(&home, &cluster, 1, user, "register");
     }
     authenticate(&home, &cluster, 1, "anna", "login");
-    let (address, ca) = (cluster.nodes[1].client.to_string(), cluster.ca.to_str().expect("plain"));
+    let address = cluster.nodes[1].client.to_string();
+    let ca = cluster.ca.to_str().expect("plain");
     let anna = token_path(&home, "anna");
     let as_anna = ["--addr", &address, "--ca", ca, "--token-file", &anna];
     for text in ["one", "two", "three"] {

@@ -173,7 +173,8 @@ fn node_with_a_wiped_disk_rejoins_under_a_new_id() {
 fn claim_works_once_and_the_last_operator_cannot_be_removed() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 1);
-    let (claim, ca) = (cluster.claim_secret.as_str(), cluster.ca.to_str().expect("plain"));
+    let claim = cluster.claim_secret.as_str();
+    let ca = cluster.ca.to_str().expect("plain");
     let address = cluster.nodes[0].client.to_string();
     let thief = ["operator", "claim", claim, "--name", "eve", "--addr", &address, "--ca", ca];
     let refused = home.run(&[&thief[..], &["--ctx", "thief"]].concat());

@@ -29,7 +29,8 @@ fn channel_serves_more_members_than_a_group() {
     };
     Runtime::new().expect("a runtime").block_on(Box::pin(async {
         let ann = sign_up("ann", 0).await;
-        let (ben, cat) = (sign_up("ben", 1).await, sign_up("cat", 1).await);
+        let ben = sign_up("ben", 1).await;
+        let cat = sign_up("cat", 1).await;
         let owner = ann.with_token(as_user(&key, "ann"));
         let backend = ann.with_token(key.clone());
         let start = backend.ok("GET /v1/admin/events", json!({})).await;
@@ -77,7 +78,8 @@ async fn add_and_list_members(owner: &User, ben: &User, readers: &[String]) {
         owner.ok(&add, json!({ "members": batch })).await;
     }
 
-    let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+    let mut listed = Vec::new();
+    let mut after = Some(String::new());
     while let Some(cursor) = after {
         let page = owner.ok(&format!("GET {MEMBERS}?limit=400&after={cursor}"), json!({})).await;
         listed.extend(elements(&page["members"]).map(|member| text(member, "userId").to_owned()));
@@ -143,7 +145,8 @@ async fn invite(owner: &User, ben: &User, cat: &User) {
 }
 
 async fn remove(owner: &User, ben: &User, cat: &User) {
-    let (mut ben_chat, mut cat_chat) = (ben.connect("").await, cat.connect("").await);
+    let mut ben_chat = ben.connect("").await;
+    let mut cat_chat = cat.connect("").await;
     ben_chat.field("resume", Value::is_string).await;
     cat_chat.field("resume", Value::is_string).await;
     owner.ok(&format!("DELETE {MEMBERS}/ben"), json!({})).await;

@@ -145,8 +145,10 @@ fn piped_chat_delivers_every_message_once_and_in_order() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 1);
     let users = ChatUsers::sign_in(&home, &cluster);
-    let (mut alice, mut bob) = (users.spawn_chat("alice", "bob"), users.spawn_chat("bob", "alice"));
-    let (questions, answers) = (numbered("question", 40), numbered("answer", 20));
+    let mut alice = users.spawn_chat("alice", "bob");
+    let mut bob = users.spawn_chat("bob", "alice");
+    let questions = numbered("question", 40);
+    let answers = numbered("answer", 20);
     alice.send_lines(&questions);
     bob.expect_lines(&questions);
     bob.send_lines(&answers);
@@ -240,7 +242,8 @@ fn nodes_cannot_read_an_encrypted_conversation() {
     });
     assert!(output.starts_with("encryption is on permanently"), "{output}");
     let mut alice = users.spawn_chat("alice", "bob");
-    let (questions, answers) = (numbered("secret question", 20), numbered("secret answer", 10));
+    let questions = numbered("secret question", 20);
+    let answers = numbered("secret answer", 10);
     alice.send_lines(&questions);
     bob.expect_lines(&questions);
     bob.send_lines(&answers);
@@ -293,7 +296,8 @@ fn search_finds_words_in_every_script() {
     let home = TestHome::new();
     let (cluster, [_]) = start_default_cluster(&home);
     let users = ChatUsers::sign_in(&home, &cluster);
-    let (chinese, vietnamese) = ("明天一起开会".repeat(40), "hẹn gặp lại nhé ".repeat(8) + "bạn");
+    let chinese = "明天一起开会".repeat(40);
+    let vietnamese = "hẹn gặp lại nhé ".repeat(8) + "bạn";
     // Each query finds its own text and no other.
     let cases = [
         ("cafe", "on se voit au café"),
@@ -442,12 +446,15 @@ fn offline_messages_are_sent_once_after_reconnecting() {
 /// changed, so its output cannot be searched directly. The screen grows as needed, because the UI
 /// takes its size from the controlling terminal if the tests run in one.
 fn replay_screen(output: &str) -> String {
-    let (mut rows, mut row, mut column) = (Vec::<Vec<char>>::new(), 1, 1);
+    let mut rows = Vec::<Vec<char>>::new();
+    let mut row = 1;
+    let mut column = 1;
     for sequence in output.split("\x1b[").skip(1) {
         let Some(end) = sequence.find(|c: char| c.is_ascii_alphabetic()) else { continue };
         let (command, text) = sequence.split_at(end + 1);
         if let Some((y, x)) = command.strip_suffix('H').and_then(|to| to.split_once(';')) {
-            (row, column) = (y.parse().expect("a row"), x.parse().expect("a column"));
+            row = y.parse().expect("a row");
+            column = x.parse().expect("a column");
         }
         rows.resize(rows.len().max(row), Vec::new());
         let cells = &mut rows[row - 1];

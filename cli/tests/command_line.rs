@@ -275,7 +275,8 @@ fn run_case(home: &TestHome, (subcommand, extra_args, schema): JsonCase<'_>) -> 
 
 /// Returns every command whose help lists `--json`.
 fn commands_with_json(home: &TestHome) -> BTreeSet<String> {
-    let (mut found, mut pending) = (BTreeSet::new(), vec![String::new()]);
+    let mut found = BTreeSet::new();
+    let mut pending = vec![String::new()];
     while let Some(subcommand) = pending.pop() {
         let args: Vec<&str> = subcommand.split_whitespace().chain(["--help"]).collect();
         let help = stdout(&home.run(&args));
@@ -309,7 +310,8 @@ fn every_json_command_prints_one_object_with_its_schema() {
         run_case(&home, subcommand)
     };
     let dir = home.dir.path().display();
-    let (bob, operator) = (format!("{dir}/bob.json"), format!("{dir}/bob.token"));
+    let bob = format!("{dir}/bob.json");
+    let operator = format!("{dir}/bob.token");
     let sign_in = |subcommand: &[&str]| {
         let output = home
             .run_with_stdin(&[subcommand, &["--ctx", "synod"]].concat(), "correct horse battery");
@@ -353,8 +355,10 @@ fn every_json_command_prints_one_object_with_its_schema() {
         check((subcommand, &format!("{extra_args} --ctx synod"), schema));
     }
 
-    let (file, data) = (cluster.nodes[0].config_path().to_owned(), cluster.nodes[0].data.clone());
-    let (operations, data) = (cluster.nodes[0].operations, data.display());
+    let file = cluster.nodes[0].config_path().to_owned();
+    let data = cluster.nodes[0].data.clone();
+    let operations = cluster.nodes[0].operations;
+    let data = data.display();
     let others = [8, 9].map(|number| TestNode::prepare(&home, number));
     let [new, restored] = others.each_ref().map(|node| format!("--config {}", node.config_path()));
     let config_arg = format!("--config {file}");

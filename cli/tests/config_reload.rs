@@ -17,7 +17,8 @@ fn reload_applies_limits_and_log_filter_or_nothing_on_error() {
     let mut cluster = TestCluster::start(&home, 1);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
     let node = &mut cluster.nodes[0];
-    let (file, address) = (node.config_path().to_owned(), node.operations.to_string());
+    let file = node.config_path().to_owned();
+    let address = node.operations.to_string();
     let reload = ["config", "reload", "--operations", &address];
     let before = std::fs::read_to_string(&file).expect("the configuration file exists");
     let write_config =

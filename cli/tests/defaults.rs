@@ -39,8 +39,8 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
     let receiver = runtime.block_on(RecordingServer::start());
-    let (api, services) =
-        (RestClient { node: free(), host: 1 }, service_config(&home, receiver.address));
+    let api = RestClient { node: free(), host: 1 };
+    let services = service_config(&home, receiver.address);
     let first = TestNode::with_defaults(&home, 1, &format!("plain = \"{}\"\n{services}", api.node));
     let mut cluster = TestCluster::bootstrap(&home, first, 2);
     let join = cluster.join_token.clone();
@@ -80,7 +80,8 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
 #[test]
 fn the_daily_timers_fire_on_the_shipped_defaults() {
     const DAY_SECONDS: u64 = 86_400;
-    let (home, api) = (TestHome::new(), RestClient { node: free(), host: 1 });
+    let home = TestHome::new();
+    let api = RestClient { node: free(), host: 1 };
     let elapsed_path = home.dir.path().join("elapsed");
     let elapsed = File::create(&elapsed_path).expect("writable");
     let mut node = TestNode::with_defaults(&home, 1, &format!("plain = \"{}\"\n", api.node));

@@ -57,7 +57,8 @@ impl Caller {
 
     /// All messages exchanged with a user or in a group.
     fn history(&self, name: &str) -> Vec<Value> {
-        let (mut messages, mut after) = (Vec::new(), String::new());
+        let mut messages = Vec::new();
+        let mut after = String::new();
         loop {
             let page = self.get(&format!("/messages/{name}?limit=100&after_id={after}"));
             let frames = page["messages"].as_array().expect("messages");
@@ -88,7 +89,8 @@ fn text(to: &Recipient, text: &str, files: &[&String]) -> OutgoingMessage {
 
 #[test]
 fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
-    let (home, runtime) = (TestHome::new(), Runtime::new().expect("a runtime"));
+    let home = TestHome::new();
+    let runtime = Runtime::new().expect("a runtime");
     let (mut cluster, [rest]) = start_default_cluster::<1>(&home);
     let caller = |token: &str| Caller { node: rest.node, token: token.to_owned() };
     let backend = caller(&create_api_key(&cluster, "backend", &[]));
@@ -117,11 +119,13 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
         let id = created["groupId"].as_str().expect("an id").to_owned();
         (Recipient::Group(id.parse().expect("an id")), id)
     };
-    let ((to_team, team), (to_old, old)) = (group(&ann, "bob"), group(&bob, "ann"));
+    let (to_team, team) = group(&ann, "bob");
+    let (to_old, old) = group(&bob, "ann");
     let [to_ann, to_bob, to_me] = ["ann", "bob", "me"].map(|name| Recipient::User(user(name)));
 
     // Ann writes in a group that she leaves, in one that she owns, and to Bob.
-    let (sent_file, unsent_file) = (ann.upload(), ann.upload());
+    let sent_file = ann.upload();
+    let unsent_file = ann.upload();
     send(&ann_client, text(&to_old, "secret of the past", &[])).expect("sent");
     send(&bob_client, text(&to_old, "stays", &[])).expect("sent");
     let reacted = path_of(&bob.history(&old)[1]);
@@ -210,7 +214,8 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     assert_eq!(bob.refusal(&format!("GET {unsent_file}"), json!({})), "not_found");
 
     // The node is killed as soon as the first message is gone. Nobody repeats the request.
-    let (node, token) = (rest.node, backend.token.clone());
+    let node = rest.node;
+    let token = backend.token.clone();
     let erase = format!(
         "DELETE /v1/admin/users/ann?messages=erase HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n"
     );
@@ -246,7 +251,8 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
             owner.ok("POST /v1/groups", json!({ "kind": "channel", "members": [member] }));
         created["groupId"].as_str().expect("an id").to_owned()
     };
-    let (owned, followed) = (channel(&me, "bob"), channel(&bob, "me"));
+    let owned = channel(&me, "bob");
+    let followed = channel(&bob, "me");
     let to_owned = Recipient::Group(owned.parse().expect("an id"));
     send(&me_client, text(&to_owned, "secret post", &[])).expect("sent");
     assert_eq!(cluster.run_ok(&["user", "delete", "me", "--erase"])["state"], "deleted");

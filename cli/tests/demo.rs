@@ -147,7 +147,8 @@ fn data_directory_is_exclusive_and_keeps_devices_across_runs() {
             assert_eq!(sent.status.code(), Some(0), "{context}: {}", stderr(&sent));
         }
         let key = std::fs::read_to_string(data.join("api-key")).expect("the key is stored");
-        let (plain, alice) = (([127, 0, 0, 1], 19403).into(), crate::api::as_user(&key, "alice"));
+        let plain = ([127, 0, 0, 1], 19403).into();
+        let alice = crate::api::as_user(&key, "alice");
         crate::synod::eventually("the API key works", || {
             crate::synod::http_request_with_token(plain, "GET", "/messages/bob", &alice, "")
                 .contains("hello")

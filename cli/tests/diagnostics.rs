@@ -89,7 +89,8 @@ fn run_until(home: &TestHome, args: &[&str], addresses: &[SocketAddr], part: &st
 #[test]
 fn health_finishes_within_a_second_while_two_of_three_nodes_hang() {
     let home = TestHome::new();
-    let ((_first, one), (_second, two)) = (hanging_node(), hanging_node());
+    let (_first, one) = hanging_node();
+    let (_second, two) = hanging_node();
     let addresses = [one, fake_node(node_status(None), ""), two];
     let mut health = Value::Null;
     // A busy machine may delay the command or the fake node, but not on every attempt.
@@ -174,7 +175,8 @@ fn benchmark_skips_and_reports_a_node_that_is_down() {
     let health = ["health", "--ctx", "synod"];
     eventually("the other nodes lead all shards", || home.run(&health).status.code() == Some(11));
     let nodes = [0, 1, 2].map(|index: usize| cluster.nodes[index].client.to_string());
-    let (all, ca) = (nodes.join(","), cluster.ca.display().to_string());
+    let all = nodes.join(",");
+    let ca = cluster.ca.display().to_string();
     let load = ["--clients", "3", "--duration", "2s", "--warmup", "0s", "--json"];
     let output = home.run(&[&["bench", "send", "--addr", &all, "--ca", &ca][..], &load].concat());
     assert!(output.status.success(), "{}", stderr(&output));

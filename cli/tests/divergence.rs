@@ -97,7 +97,8 @@ fn assert_divergence_reported(
             trigger_comparison(cluster, operations);
             verdict(cluster, group, node) == "diverged"
         });
-        let (shard, node_arg) = (group.to_string(), node.to_string());
+        let shard = group.to_string();
+        let node_arg = node.to_string();
         let explanation = cluster.run_unchecked(&["shard", "explain", &shard, "--addr", &node_arg]);
         assert_eq!(explanation["next"], "synod node show 1", "{explanation}");
         let text = explanation.to_string();

@@ -99,7 +99,8 @@ async fn react_after_invalid_text(mut conn: FramedConnection, conversation: &str
     let conversation: chat::ConversationId = conversation.parse().expect("an id");
     let change = |tag: u64, op| {
         let conversation = Bytes::copy_from_slice(conversation.as_bytes());
-        let (change_id, op) = (tag.to_string(), Some(op));
+        let change_id = tag.to_string();
+        let op = Some(op);
         ClientFrame::ChangeMessage(frames::ChangeMessage {
             tag,
             conversation,

@@ -46,8 +46,9 @@ impl TestUser {
 
     /// Status and body of the response.
     fn call(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let (token, length, host) =
-            (self.client.credentials().access_token, body.len(), self.plain);
+        let token = self.client.credentials().access_token;
+        let length = body.len();
+        let host = self.plain;
         let request = format!(
             "{method} {path} HTTP/1.0\r\nhost: {host}\r\nauthorization: Bearer {token}\r\n\
              content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
@@ -62,7 +63,8 @@ impl TestUser {
     }
 
     async fn first_message(&self, peer: &str) -> chat::Message {
-        let (of, consistency) = (Recipient::User(user(peer)), Consistency::Linearizable);
+        let of = Recipient::User(user(peer));
+        let consistency = Consistency::Linearizable;
         let query =
             HistoryQuery { conversation: of, after: Seq(0), before: None, limit: 1, consistency };
         let mut page = self.client.history(query).await.expect("a page");
@@ -115,13 +117,15 @@ async fn a_deleted_code_and_its_file_are_out_of_reach(alice: &TestUser, bob: &Te
 
 #[test]
 fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
-    let (home, plain) = (TestHome::new(), free());
+    let home = TestHome::new();
+    let plain = free();
     let node = TestNode::prepare(&home, 1);
     let file = std::fs::read_to_string(node.config_path()).expect("the configuration file exists");
     let file = file.replace("[listen]\n", &format!("[listen]\nplain = \"{plain}\"\n"));
     let file = file.replace("[storage]\n", "[storage]\nerase_within_seconds = 20\n");
     std::fs::write(node.config_path(), file).expect("writable");
-    let (data, address) = (node.data.clone(), node.client);
+    let data = node.data.clone();
+    let address = node.client;
     let mut cluster = TestCluster::bootstrap(&home, node, 1);
     let config = Config::new(vec![address], std::fs::read(&cluster.ca).expect("the CA"));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -145,7 +149,8 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
         bob.client.stop().await;
         alice
     });
-    let (tables, half) = (data.join("tables"), LARGE_MESSAGES * LARGE_BYTES / 2);
+    let tables = data.join("tables");
+    let half = LARGE_MESSAGES * LARGE_BYTES / 2;
     eventually("the messages are in the tables", || allocated_bytes(&tables) > half);
     let mut segments = files(&data.join("journal"));
     segments.retain(|file| file.extension().is_some_and(|extension| extension == "segment"));

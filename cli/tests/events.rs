@@ -158,7 +158,8 @@ fn shard_of(cluster: &TestCluster<'_>, slot: u16) -> Value {
 }
 
 async fn bad_input_names_its_field(api: RestClient, key: &str) {
-    let (events, create) = ("GET /v1/admin/events", format!("POST {WEBHOOKS}"));
+    let events = "GET /v1/admin/events";
+    let create = format!("POST {WEBHOOKS}");
     for (request, body, field) in [
         (format!("{events}?cursor=AAAA"), json!({}), "cursor"),
         (format!("{events}?limit=0"), json!({}), "limit"),
@@ -176,9 +177,11 @@ fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
     let home = TestHome::new();
     let (mut cluster, nodes) = start_cluster(&home);
     let key = &create_api_key(&cluster, "backend", &[]);
-    let (ann, bob) = (&as_user(key, "ann"), &as_user(key, "bob"));
+    let ann = &as_user(key, "ann");
+    let bob = &as_user(key, "bob");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (endpoint, dead): (SocketAddr, SocketAddr) = (free(), free());
+    let endpoint: SocketAddr = free();
+    let dead: SocketAddr = free();
     let (mut cursor, webhook, dead) = runtime.block_on(async {
         bad_input_names_its_field(nodes[0], key).await;
         ok(nodes[0], "PUT /v1/admin/users/early", key, json!({})).await;

@@ -70,10 +70,12 @@ struct Site {
 impl Site {
     fn new(unix_seconds: u64, config: &str) -> Site {
         let dir = TestHome::new();
-        let (behind, wrapper) = (dir.path.join("behind"), dir.path.join("synod"));
+        let behind = dir.path.join("behind");
+        let wrapper = dir.path.join("synod");
         let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
         File::create(&behind).and_then(|it| it.set_len(now - unix_seconds)).expect("a sparse file");
-        let (library, binary) = (build_clock_library(&dir), &dir.binary);
+        let library = build_clock_library(&dir);
+        let binary = &dir.binary;
         let script = format!(
             "#!/bin/sh\nLD_PRELOAD={library:?} CLOCK_BEHIND_FILE={behind:?} exec {binary:?} \"$@\"\n"
         );
@@ -125,7 +127,8 @@ impl Site {
         let authorization = format!("Bearer {token}");
         let mut headers = vec![("authorization", authorization.as_str())];
         headers.extend(user.map(|user| ("synod-user", user)));
-        let (mut status, mut response) = (0, Vec::new());
+        let mut status = 0;
+        let mut response = Vec::new();
         eventually("the node responds", || {
             (status, response) = http::call(self.plain, request, &headers, body).expect("it runs");
             ![503, 504].contains(&status)
@@ -141,7 +144,8 @@ impl Site {
 
     /// Runs a command of the terminal client with the session and the store of `user`.
     fn client(&self, user: &str, args: &[&str], input: &str) -> Output {
-        let (address, ca) = (self.node.client.to_string(), self.path("data/identity/ca.pem"));
+        let address = self.node.client.to_string();
+        let ca = self.path("data/identity/ca.pem");
         let session = self.path(&format!("clients/{user}.json"));
         let mut command = self.home.command(args);
         command.args(["--addr", &address, "--ca", &ca, "--token-file", &session]);
@@ -213,7 +217,8 @@ fn assert_data_and_client_stores_are_served(archive: &[u8]) {
 fn assert_backups_are_restored(archive: &[u8]) {
     for is_replayed in [false, true] {
         let (mut site, expected) = Site::unpack(archive);
-        let (backups, key) = (site.path("backups"), site.path("backup.key"));
+        let backups = site.path("backups");
+        let key = site.path("backup.key");
         fs::rename(site.path("data/backup.key"), &key).expect("it is in the archive");
         fs::remove_dir_all(&site.node.data).expect("it is in the archive");
         let mut restore = vec!["restore", "--from", &backups, "--key", &key, "--cluster", "new"];

@@ -76,7 +76,8 @@ fn deletion_and_expiry_affect_only_their_own_messages() {
         for user in ["ann", "ben"] {
             api.register(user, PASSWORD).await;
         }
-        let (token, ben) = (api.session("ann", PASSWORD).await, api.session("ben", PASSWORD).await);
+        let token = api.session("ann", PASSWORD).await;
+        let ben = api.session("ben", PASSWORD).await;
         let ann = transport::dial::websocket(&tls, address, Encoding::Text, Some(&token)).await;
         let mut chat = Chat { ann: ann.expect("a connection"), api, ben };
         deleted_messages_are_not_unread(&mut chat, &token).await;
@@ -101,7 +102,8 @@ async fn deleted_messages_are_not_unread(chat: &mut Chat, ann: &str) {
 
 async fn direct_messages_keep_their_period(chat: &mut Chat) {
     let first = chat.send("earlier", json!({ "receiverId": "ben" })).await;
-    let (mut kept, mut expiring) = (vec![(path(&first), "earlier")], Vec::new());
+    let mut kept = vec![(path(&first), "earlier")];
+    let mut expiring = Vec::new();
     for (text, seconds) in [
         ("a", Some(1)),
         ("b", Some(86_400)),

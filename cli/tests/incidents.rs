@@ -161,7 +161,8 @@ fn all_nodes_use_the_backup_key_of_init(home: &TestHome, cluster: &TestCluster<'
 }
 
 fn the_node_key_is_rotated(home: &TestHome, cluster: &mut TestCluster<'_>) {
-    let (file, data) = (cluster.nodes[2].config_path().to_owned(), cluster.nodes[2].data.clone());
+    let file = cluster.nodes[2].config_path().to_owned();
+    let data = cluster.nodes[2].data.clone();
     let rotate = |extra_args: &[&str]| {
         home.run(&[&["node", "rotate-key", "--config", &file], extra_args].concat())
     };
@@ -174,7 +175,8 @@ fn the_node_key_is_rotated(home: &TestHome, cluster: &mut TestCluster<'_>) {
     assert_eq!(doctor(), "warning");
     assert_eq!(rotate(&[]).status.code(), Some(5), "the node runs");
     cluster.kill(3);
-    let (old, new) = (data.with_file_name("old.key"), data.with_file_name("new.key"));
+    let old = data.with_file_name("old.key");
+    let new = data.with_file_name("new.key");
     std::fs::copy(data.join("node.key"), &old).expect("the default key");
     assert!(rotate(&[]).status.success());
     assert_eq!(

@@ -63,7 +63,8 @@ fn sign_in(address: SocketAddr, client: &str, name: &str, password: &str) -> (u1
     let headers = format!("X-Forwarded-For: {client}\r\nContent-Type: application/json");
     let mut stream = start_post(address, "/v1/sessions", &headers, body.len());
     stream.write_all(body.as_bytes()).expect("the node reads");
-    let (status, mut rest) = (read_status(&mut stream), String::new());
+    let status = read_status(&mut stream);
+    let mut rest = String::new();
     stream.read_to_string(&mut rest).expect("the node responds");
     let (_, body) = rest.split_once("\r\n\r\n").expect("a head");
     (status, serde_json::from_str(body).expect("JSON"))
@@ -76,7 +77,8 @@ fn survives_idle_connections(cluster: &TestCluster<'_>) {
     assert_eq!(metric(node, "process_max_fds") as u64, 1024, "the soft limit is raised");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("the CA"));
-    let (alice, bob) = (user("alice"), user("bob"));
+    let alice = user("alice");
+    let bob = user("bob");
     let (sender, _inbox) = runtime.block_on(async {
         for name in [&alice, &bob] {
             register(&config, name, PASSWORD).await.expect("registered");
@@ -156,7 +158,8 @@ fn limits_the_forwarded_address(plain: SocketAddr) {
 fn constrained_node_serves_others_while_one_client_attacks() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("always allowed");
-    let (home, plain) = (TestHome::new(), free());
+    let home = TestHome::new();
+    let plain = free();
     let mut node = TestNode::prepare(&home, 1);
     let listen = format!("[listen]\nplain = \"{plain}\"\ntrusted_proxies = [\"127.0.0.0/8\"]\n");
     let text = std::fs::read_to_string(node.config_path()).expect("the configuration file exists");

@@ -47,7 +47,9 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     let survivor = (1..=6).find(|node| !gone.voters.contains(node)).expect("three survive");
     let backend = BackendClient::new(&cluster, apis[survivor as usize - 1]);
 
-    let (ann, late, dan) = (name_in(kept, "ann"), name_in(gone, "late"), name_in(gone, "dan"));
+    let ann = name_in(kept, "ann");
+    let late = name_in(gone, "late");
+    let dan = name_in(gone, "dan");
     let groups: Vec<String> = shards.iter().map(|shard| name_in(shard, "group")).collect();
     for user in [&ann, &dan] {
         backend.ok(None, &format!("PUT /v1/admin/users/{user}"), json!({}));
@@ -90,11 +92,13 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     let survivors: Vec<usize> = (1..=6).filter(|id| !gone.voters.contains(&(*id as u64))).collect();
     survivors.iter().for_each(|node| cluster.kill(*node));
     gone.voters.iter().for_each(|node| cluster.nodes[*node as usize - 1].start(&home, None));
-    let (old, token) = (apis[gone.voters[0] as usize - 1], as_user(&backend.key, &dan));
+    let old = apis[gone.voters[0] as usize - 1];
+    let token = as_user(&backend.key, &dan);
     let group = name_in(gone, "group");
     let read = format!("GET /messages/{group}?consistency=local");
     for request in ["POST /v1/messages", &read, "POST /v1/messages"] {
-        let (body, mut response) = (message(&group, "zombie").to_string(), None);
+        let body = message(&group, "zombie").to_string();
+        let mut response = None;
         eventually("the removed node answers", || {
             response = backend.runtime.block_on(old.try_call(request, &token, &body));
             response.is_some()

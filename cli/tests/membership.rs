@@ -59,7 +59,8 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
     cluster.run_ok(&["node", "decommission", "1", "--wait", "2m"]);
     // The token for replacing node 1 is now useless, and the error on the new machine must give the
     // reason.
-    let (late, token) = (TestNode::prepare(&home, 6), created["token"].as_str().expect("a token"));
+    let late = TestNode::prepare(&home, 6);
+    let token = created["token"].as_str().expect("a token");
     let refused = home.run(&["start", "--config", late.config_path(), "--join", token]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     let output = stderr(&refused);

@@ -166,7 +166,8 @@ async fn reports_keep_the_text((ann, bob, backend): (&Caller, &Caller, &Caller),
 }
 
 async fn departures_hold(ann: &Caller, bob: &Caller, backend_as_ann: &Caller) {
-    let (add, only_bob) = ("POST /v1/groups/club/members", json!({ "members": ["bob"] }));
+    let add = "POST /v1/groups/club/members";
+    let only_bob = json!({ "members": ["bob"] });
     backend_as_ann.ok("POST /v1/groups", json!({ "groupId": "club", "members": ["bob"] })).await;
     let invitation = ann.ok("POST /v1/groups/club/invitations", json!({})).await;
     bob.ok("DELETE /v1/groups/club/members/bob", json!({})).await;

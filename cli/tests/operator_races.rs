@@ -47,7 +47,8 @@ impl LossyProxy {
 
 fn forward(mut client: TcpStream, mut node: TcpStream, closed: &mpsc::Receiver<()>) {
     let request_seen = Arc::new(AtomicBool::new(false));
-    let (mut from, mut to) = (node.try_clone().expect("open"), client.try_clone().expect("open"));
+    let mut from = node.try_clone().expect("open");
+    let mut to = client.try_clone().expect("open");
     let mute = Arc::clone(&request_seen);
     std::thread::spawn(move || {
         let mut bytes = [0; 16 << 10];
@@ -136,7 +137,8 @@ fn leader_transfer_succeeds_despite_concurrent_config_changes() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 1);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (ada, other) = (cluster.admin_client(), cluster.admin_client());
+    let ada = cluster.admin_client();
+    let other = cluster.admin_client();
     runtime.block_on(async {
         let changes = tokio::spawn(async move {
             for seconds in 100.. {

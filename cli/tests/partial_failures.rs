@@ -78,9 +78,11 @@ fn node_that_misses_only_the_leader_of_a_shard_disconnects_its_users() {
     });
     let shard = found.expect("found above");
     cluster.run_ok(&["shard", "freeze", &shard.group.to_string()]);
-    let (leader, follower) = (shard.voters[0], shard.voters[1]);
+    let leader = shard.voters[0];
+    let follower = shard.voters[1];
     let others: Vec<u64> = (1..=4).filter(|node| ![leader, follower].contains(node)).collect();
-    let (node, api) = (&cluster.nodes[follower as usize - 1], apis[follower as usize - 1]);
+    let node = &cluster.nodes[follower as usize - 1];
+    let api = apis[follower as usize - 1];
     let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("PEM"));
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let user = runtime.block_on(User::sign_up(&name_in(&shard, "eve"), api, config));

@@ -95,8 +95,8 @@ fn a_new_cluster_is_closed_and_enforces_its_policies() {
 
 fn a_deleted_upload_is_gone_everywhere(test: &Fixture<'_>, ann: &str, ben: &str) {
     let (_, file) = test.call(0, "POST /asset", ann, json!("x".repeat(9_998)));
-    let (uri, id) =
-        (file["uri"].as_str().expect("a URI"), file["assetId"].as_str().expect("an id"));
+    let uri = file["uri"].as_str().expect("a URI");
+    let id = file["assetId"].as_str().expect("an id");
     let message = json!({ "receiverId": "ben", "messageId": "file", "attachmentURI": uri });
     assert_eq!(test.call(0, "POST /v1/messages", ann, message).0, 201);
     let copies = || {
@@ -185,7 +185,8 @@ fn a_full_account_stores_nothing_more_but_can_wind_down() {
     let refused = |token: &str, request: &str, body| {
         assert_eq!(code(&test.call(0, request, token, body)), (422, "quota_exceeded"), "{request}");
     };
-    let (update, role) = ("PATCH /v1/groups/team", |role: &str| json!({ "role": role }));
+    let update = "PATCH /v1/groups/team";
+    let role = |role: &str| json!({ "role": role });
     test.set("storage_quota_bytes", &json!(16_384));
     ok(&ann, "PUT /v1/groups/team/members/cat", role("admin"));
     for _ in 0..10 {

@@ -18,7 +18,7 @@ fn the_receipts_of_a_group_share_commands() {
     let output = home.run(&Vec::from_iter(arguments));
     assert!(output.status.success(), "{}", stderr(&output));
     let measured: Value = serde_json::from_str(&stdout(&output)).expect("one object");
-    let (receipts, commands) =
-        (metric("synod_receipts_total"), metric("synod_receipt_commands_total"));
+    let receipts = metric("synod_receipts_total");
+    let commands = metric("synod_receipt_commands_total");
     assert!(receipts >= 30 && commands * 5 <= receipts, "{commands} for {receipts}: {measured}");
 }

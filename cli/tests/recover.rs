@@ -106,7 +106,8 @@ fn recover_accepts_node_key_and_leaves_no_root_owned_files() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 1);
     cluster.kill(1);
-    let (file, data) = (cluster.nodes[0].config_path().to_owned(), cluster.nodes[0].data.clone());
+    let file = cluster.nodes[0].config_path().to_owned();
+    let data = cluster.nodes[0].data.clone();
     // As under systemd: the configured key file exists only while the node runs, and the node runs
     // as another user.
     let [configured, stored] = ["given.key", "kept.key"].map(|name| home.dir.path().join(name));

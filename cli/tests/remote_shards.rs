@@ -63,7 +63,8 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
         let config = Config::new(vec![cluster.nodes[index].client], ca.clone());
         steps.runtime.block_on(Box::pin(User::sign_up(name, apis[index], config)))
     };
-    let (ann, ben) = (&sign_up(&ann, gateways.nodes[0]), &sign_up(&ben, gateways.nodes[1]));
+    let ann = &sign_up(&ann, gateways.nodes[0]);
+    let ben = &sign_up(&ben, gateways.nodes[1]);
 
     steps.run("send and live delivery", Box::pin(live_delivery(ann, ben)));
     steps.run("receipts", Box::pin(receipts(ann, ben)));
@@ -100,7 +101,8 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
 }
 
 async fn live_delivery(ann: &User, ben: &User) {
-    let (mut ann_chat, mut ben_chat) = (ann.connect("").await, ben.connect("").await);
+    let mut ann_chat = ann.connect("").await;
+    let mut ben_chat = ben.connect("").await;
     // The second message cannot be part of a catch-up.
     for text in ["first", "second"] {
         let ack = ann_chat.send_message(ben.message(text)).await;
@@ -109,9 +111,11 @@ async fn live_delivery(ann: &User, ben: &User) {
 }
 
 async fn receipts(ann: &User, ben: &User) {
-    let (mut ann_chat, mut ben_chat) = (ann.connect("").await, ben.connect("").await);
+    let mut ann_chat = ann.connect("").await;
+    let mut ben_chat = ben.connect("").await;
     let ack = ann_chat.send_message(ben.message("receipt")).await;
-    let (conversation, seq) = (&ack["conversationId"], &ack["sequence"]);
+    let conversation = &ack["conversationId"];
+    let seq = &ack["sequence"];
     for field in ["delivered", "read"] {
         let confirmation = json!({ "conversationId": conversation, "sequence": seq, field: true });
         ben_chat.send(json!({ "payload": [confirmation] })).await;
@@ -152,7 +156,8 @@ async fn search(ann: &User, ben: &User) {
 }
 
 async fn presence(ann: &User, ben: &User) {
-    let (mut ann_chat, mut ben_chat) = (ann.connect("").await, ben.connect("").await);
+    let mut ann_chat = ann.connect("").await;
+    let mut ben_chat = ben.connect("").await;
     ann_chat.send_message(ben.message("contact")).await;
     ben_chat.send(json!({ "watch": { "users": [ann.name] } })).await;
     ben_chat.field("presence", |users| users[0]["online"] == true).await;
@@ -162,7 +167,8 @@ async fn presence(ann: &User, ben: &User) {
 }
 
 async fn typing(ann: &User, ben: &User) {
-    let (mut ann_chat, mut ben_chat) = (ann.connect("").await, ben.connect("").await);
+    let mut ann_chat = ann.connect("").await;
+    let mut ben_chat = ben.connect("").await;
     ann_chat.send_message(ben.message("typed")).await;
     // An indicator may be dropped, so repeat it as a client does.
     let repeat = async {
@@ -183,7 +189,8 @@ async fn file(ann: &User, ben: &User) {
     let download = format!("GET {}", uri.as_str().expect("a URI"));
     assert_eq!(ben.call(&download, json!({})).await.0, 403, "the file has not been sent yet");
     let mut message = ben.message("file");
-    (message["attachment"], message["attachmentURI"]) = (json!(true), uri);
+    message["attachment"] = json!(true);
+    message["attachmentURI"] = uri;
     ann.connect("").await.send_message(message).await;
     assert!(ben.ok(&download, json!({})).await == content, "the recipient gets other bytes");
 }
@@ -272,7 +279,8 @@ async fn sign_out(ann: &User, ben: &User) {
 /// A node keeps its source of a shard until the source fails, and does not say which replica that
 /// is. So each replica is killed in turn, while the connections stay open.
 async fn source_failure(ann: &User, ben: &User, cluster: &mut TestCluster<'_>, replicas: &[u64]) {
-    let (mut ann_chat, mut ben_chat) = (ann.connect("").await, ben.connect("").await);
+    let mut ann_chat = ann.connect("").await;
+    let mut ben_chat = ben.connect("").await;
     let mut killed = None;
     for replica in replicas {
         if let Some(node) = killed.replace(*replica as usize) {

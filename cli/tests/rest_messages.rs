@@ -202,7 +202,8 @@ fn messages_by_rest_are_stored_once_and_reach_connections() {
         }
     });
 
-    let (node, ca) = (cluster.nodes[0].client.to_string(), cluster.ca.display().to_string());
+    let node = cluster.nodes[0].client.to_string();
+    let ca = cluster.ca.display().to_string();
     let bench = ["bench", "send", "--transport", "rest", "--addr", &node, "--ca", &ca, "--json"];
     let output = home.run(&[&bench[..], &["--clients", "2", "--duration", "3s"]].concat());
     assert!(output.status.success(), "{}", stderr(&output));
@@ -214,7 +215,8 @@ async fn groups_carry_custom_data([one, two]: [RestClient; 2], [ann, ben, eve]: 
     let create = json!({ "name": "Team", "members": ["ben"], "custom": { "topic": 1 } });
     let (_, ids) = one.call("POST /v1/groups", ann, create).await;
     let path = format!("/v1/groups/{}", ids["groupId"].as_str().expect("an id"));
-    let (get, patch) = (format!("GET {path}"), format!("PATCH {path}"));
+    let get = format!("GET {path}");
+    let patch = format!("PATCH {path}");
     assert_eq!(two.call_raw(&get, ben, "").await.1["custom"], json!({ "topic": 1 }));
     let change = json!({ "custom": { "topic": 2 } });
     assert_eq!(refusal(one, &patch, ben, change.clone()).await.1, "not_allowed");
@@ -243,7 +245,8 @@ async fn serve_hook(
 ) -> Option<()> {
     let mut stream = BufReader::new(stream);
     loop {
-        let (mut headers, mut line) = (BTreeMap::new(), String::new());
+        let mut headers = BTreeMap::new();
+        let mut line = String::new();
         while line != "\r\n" {
             line.clear();
             stream.read_line(&mut line).await.ok().filter(|bytes| *bytes > 0)?;
@@ -272,11 +275,13 @@ async fn serve_hook(
 async fn start_hook() -> (String, mpsc::Receiver<HookCall>, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
-    let ((sender, calls), rejects_all) = (mpsc::channel(), Arc::new(AtomicBool::new(false)));
+    let (sender, calls) = mpsc::channel();
+    let rejects_all = Arc::new(AtomicBool::new(false));
     let switch = Arc::clone(&rejects_all);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (sender, switch) = (sender.clone(), Arc::clone(&switch));
+            let sender = sender.clone();
+            let switch = Arc::clone(&switch);
             tokio::spawn(async move { serve_hook(stream, sender, &switch).await });
         }
     });
@@ -298,7 +303,8 @@ fn hook_and_policy_guard_everything_that_reaches_another_user() {
             let (_, body) = calls.try_iter().last().expect("the hook was called");
             serde_json::from_str::<Value>(&body).expect("JSON")["type"].clone()
         };
-        let (create, update) = ("POST /v1/groups", "PATCH /v1/groups/news");
+        let create = "POST /v1/groups";
+        let update = "PATCH /v1/groups/news";
         api.call(create, &ann, json!({ "groupId": "news", "kind": "channel", "members": ["ben"] }))
             .await;
         let post =
@@ -377,7 +383,8 @@ fn before_send_hook_decides_about_sends_and_edits() {
     run(async {
         let (url, calls, rejects_all) = start_hook().await;
         let [ann, _, eve] = sign_up(one).await;
-        let (put, get) = (format!("PUT {HOOK}"), format!("GET {HOOK}"));
+        let put = format!("PUT {HOOK}");
+        let get = format!("GET {HOOK}");
         assert_eq!(one.call(&put, &key, json!({ "url": url, "timeoutMs": 0 })).await.0, 400);
         let (_, hook) = one.call(&put, &key, json!({ "url": url, "timeoutMs": 5000 })).await;
         let shown = json!({ "url": url, "timeoutMs": 5000, "failOpen": false });
@@ -453,7 +460,8 @@ fn list_reports_the_receipts_of_a_large_group() {
             let create = format!("PUT /v1/admin/users/{member}");
             assert!(matches!(api.call(&create, &key, json!({})).await.0, 200 | 201));
         }
-        let (sender, reader) = (as_user(&key, "m0"), as_user(&key, "m1"));
+        let sender = as_user(&key, "m0");
+        let reader = as_user(&key, "m1");
         let group = json!({ "groupId": "all", "name": "All", "members": &members[1..] });
         api.call("POST /v1/groups", &sender, group).await;
         let body = json!({ "groupId": "all", "messageId": "m1", "messageText": "hello" });

@@ -26,8 +26,8 @@ fn a_conversation_is_indexed_once_by_its_first_search_through_any_node() {
         apis[0].session("ann", PASSWORD).await
     });
     let send = |number: u32| {
-        let (id, text) =
-            (format!("m{number}"), format!("host 10.0.{}.{}", number / 10, number % 10));
+        let id = format!("m{number}");
+        let text = format!("host 10.0.{}.{}", number / 10, number % 10);
         let body = json!({ "receiverId": "ann", "messageId": id, "messageText": text });
         let (status, item) = runtime.block_on(apis[0].call("POST /v1/messages", &token, body));
         assert!(matches!(status, 200 | 201), "{item}");

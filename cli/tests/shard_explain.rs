@@ -118,10 +118,12 @@ impl FaultHarness<'_> {
     /// Injects a fault, waits for the expected verdict, and heals the fault.
     fn run_case(&mut self, fault: &FaultCase) {
         let (queried, shard) = fault.query;
-        let (node, shard) = (queried.to_string(), self.resolve_shard(shard).to_string());
+        let node = queried.to_string();
+        let shard = self.resolve_shard(shard).to_string();
         (fault.inject)(self);
         let args = ["shard", "explain", shard.as_str(), "--addr", node.as_str()];
-        let (started, mut seen) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut seen = Vec::new();
         let explanation = loop {
             let mut explanation =
                 self.cluster.get_from(queried, &["shards", &shard, "explanation"]);

@@ -140,7 +140,8 @@ fn shards_split_under_load_and_a_crash_without_failed_sends() {
 
 /// Starts eight conversations of 40 KiB each.
 async fn fill_conversations(config: &Config) -> Vec<SentMessages> {
-    let (from, password) = (user("filler"), "correct horse battery");
+    let from = user("filler");
+    let password = "correct horse battery";
     register(config, &from, password).await.expect("a new name");
     let credentials = login(config, &from, password, "test").await.expect("the user exists");
     let (client, mut inbox) = Client::connect(config.clone(), credentials).expect("a valid config");

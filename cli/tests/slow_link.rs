@@ -190,7 +190,8 @@ async fn slow_tcp_link(node: SocketAddr) -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let far = TcpStream::connect(node).await.expect("the node listens");
-            let (near, far) = (near.into_split(), far.into_split());
+            let near = near.into_split();
+            let far = far.into_split();
             tokio::spawn(copy(near.0, far.1));
             tokio::spawn(copy(far.0, near.1));
         }
@@ -210,7 +211,8 @@ async fn slow_udp_link(node: SocketAddr) -> SocketAddr {
                 socket.send_to(&packet, to).await.expect("the socket is open");
             }
         };
-        let (up, down) = (mpsc::channel(QUEUED_PACKETS_MAX), mpsc::channel(QUEUED_PACKETS_MAX));
+        let up = mpsc::channel(QUEUED_PACKETS_MAX);
+        let down = mpsc::channel(QUEUED_PACKETS_MAX);
         let receive = async {
             let mut packet = vec![0; 1_500];
             while let Ok((length, from)) = socket.recv_from(&mut packet).await {

@@ -42,9 +42,11 @@ fn trace_shows_timings_on_all_nodes_but_no_content() {
         .enable_all()
         .build()
         .expect("a runtime");
-    let (at_one, at_two) = (config(1), config(2));
+    let at_one = config(1);
+    let at_two = config(2);
     let id = runtime.block_on(async {
-        let (anna, ben) = (user("anna"), user("ben"));
+        let anna = user("anna");
+        let ben = user("ben");
         for name in [&anna, &ben] {
             register(&at_one, name, PASSWORD).await.expect("a new name");
         }

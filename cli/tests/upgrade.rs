@@ -32,8 +32,8 @@ fn upgrade_status(cluster: &TestCluster<'_>, node: usize) -> Value {
 
 /// Asserts that `upgrade finish` is refused, and that the error names `nodes`.
 fn assert_finish_refused(home: &TestHome, cluster: &TestCluster<'_>, queried: usize, nodes: &str) {
-    let (address, ca) =
-        (cluster.nodes[queried - 1].client.to_string(), cluster.ca.display().to_string());
+    let address = cluster.nodes[queried - 1].client.to_string();
+    let ca = cluster.ca.display().to_string();
     let finish = ["upgrade", "finish", "--ctx", "synod", "--addr", &address, "--ca", &ca];
     let refused = home.run(&finish);
     assert_eq!(refused.status.code(), Some(REJECTED), "{}", stderr(&refused));
@@ -72,7 +72,8 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     cluster.upgrade(1, &new);
     load.wait_for_acks(60);
     let mixed = upgrade_status(&cluster, 1);
-    let (before, next) = (mixed["level"].as_u64(), mixed["next"].as_u64());
+    let before = mixed["level"].as_u64();
+    let next = mixed["next"].as_u64();
     assert!(before < next, "{mixed}");
     assert_eq!(mixed["waitsFor"], json!([2, 3]));
     assert_finish_refused(&home, &cluster, 1, "nodes 2, 3");

@@ -125,7 +125,8 @@ impl App {
     }
 
     async fn connect(&self, token: &str) -> FramedConnection {
-        let (tls, node) = (self.config.tls().expect("PEM"), self.config.nodes[0]);
+        let tls = self.config.tls().expect("PEM");
+        let node = self.config.nodes[0];
         let dialled = transport::dial::websocket(&tls, node, Encoding::Text, Some(token)).await;
         let mut conn = dialled.expect("the node accepts connections");
         let welcome = conn.reader.next().await.expect("open").expect("a frame");
@@ -185,7 +186,8 @@ async fn put_creates_updates_and_refuses(app: &App) {
 async fn users_are_listed_in_order(app: &App) {
     let ids = ["l!", "l+", "l+1", "l+10", "l+2", "l+A", "l+a", "l+~", "l,"];
     join_all(ids.map(|id| app.put(id, json!({})))).await;
-    let (mut pages, mut after) = (Vec::new(), Some(String::new()));
+    let mut pages = Vec::new();
+    let mut after = Some(String::new());
     while let Some(cursor) = after {
         let request = format!("GET /v1/admin/users?prefix=l%2B&limit=3&after={}", encode(&cursor));
         let (status, page) = app.front.call(&request, &app.key, json!({})).await;
@@ -210,7 +212,8 @@ async fn the_longest_ids_work(app: &App) {
     assert_eq!(status, 201, "{created}");
     let invite = format!("POST /v1/groups/{}/invitations", encode(&group));
     let (_, invitation) = app.front.call(&invite, &text(&session["accessToken"]), json!({})).await;
-    let (guest, body) = (jwt(json!({ "sub": "guest" })), json!({ "token": invitation["token"] }));
+    let guest = jwt(json!({ "sub": "guest" }));
+    let body = json!({ "token": invitation["token"] });
     let (_, joined) = app.front.call("POST /v1/invitations", &guest, body).await;
     assert_eq!(joined["groupId"], group, "{joined}");
 
@@ -319,7 +322,8 @@ async fn the_rust_client_renews_tokens_and_changes_messages(app: &App) {
     credentials.wait_for(|current| current.access_token != first).await.expect("it runs");
     assert_eq!(calls.load(Ordering::Relaxed), 2);
 
-    let (edit, id) = (MessageOp::edit("hello"), client::new_message_id());
+    let edit = MessageOp::edit("hello");
+    let id = client::new_message_id();
     for _ in 0..2 {
         let applied = client.change_message(message, edit.clone(), &id).await.expect("edited");
         assert_eq!(applied.change, 1);
@@ -334,7 +338,8 @@ async fn the_rust_client_renews_tokens_and_changes_messages(app: &App) {
 fn an_operator_manages_users(home: &TestHome, cluster: &TestCluster<'_>) {
     let file = home.dir.path().join("password");
     std::fs::write(&file, PASSWORD).expect("writable");
-    let (file, id) = (file.to_str().expect("plain"), "op/1?#");
+    let file = file.to_str().expect("plain");
+    let id = "op/1?#";
     let user = |args: &[&str]| cluster.run_ok(&[&["user"], args].concat());
     let created = user(&["create", id, "--name", "Op", "--password-file", file]);
     assert_eq!((&created["schema"], &created["userId"]), (&json!("synod/user/v1"), &json!(id)));

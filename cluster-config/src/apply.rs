@@ -357,7 +357,8 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
             format!("{}: preferred leader is node {node}", group_label(*group))
         }
         Event::MoveStarted { group, to } => {
-            let (from, to) = (id_list(config.replicas(*group)), id_list(to));
+            let from = id_list(config.replicas(*group));
+            let to = id_list(to);
             format!("{}: moving from nodes {from} to {to}", group_label(*group))
         }
         Event::MoveFinished { group } => {
@@ -379,7 +380,8 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
             format!("{}: unfrozen", group_label(*group))
         }
         Event::SplitStarted { group, to, slots } => {
-            let (first, last) = (slots.start, slots.end - 1);
+            let first = slots.start;
+            let last = slots.end - 1;
             format!(
                 "{}: splitting slots {first} to {last} into {}",
                 group_label(*group),

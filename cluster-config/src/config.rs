@@ -309,7 +309,8 @@ impl ClusterConfig {
     /// any.
     pub fn pending_split_into(&self, group: GroupId) -> Option<(GroupId, &Split)> {
         let pending = |(id, shard)| {
-            let (id, shard): (&GroupId, &Shard) = (id, shard);
+            let id: &GroupId = id;
+            let shard: &Shard = shard;
             shard.splitting.as_ref().filter(|split| split.to == group).map(|split| (*id, split))
         };
         self.shards.iter().find_map(pending)

@@ -96,7 +96,8 @@ pub fn plan_reachable(
     for (group, shard) in &mut reachable.shards {
         let voters = config.replicas(*group);
         if voters.iter().filter(|node| is_reachable(**node)).count() * 2 <= voters.len() {
-            (shard.frozen, shard.moving) = (true, None);
+            shard.frozen = true;
+            shard.moving = None;
         }
     }
     plan(&reachable, limits)
@@ -185,7 +186,8 @@ const ROUNDS_MAX: usize = 4_096;
 /// changes. Returns the commands of all rounds of [`plan_split`] and [`plan`] and the resulting
 /// config, for showing to an operator before a change.
 pub fn preview_plan(config: &ClusterConfig) -> (Vec<Command>, ClusterConfig) {
-    let (mut state, mut commands) = (Some(config.clone()), Vec::new());
+    let mut state = Some(config.clone());
+    let mut commands = Vec::new();
     for _ in 0..ROUNDS_MAX {
         let Some(config) = &state else { break };
         let finishes: Vec<Command> = config

@@ -49,7 +49,8 @@ pub(crate) fn start(
         let shard = config.shards.get_mut(group).expect("checked above");
         let history_epoch = config.history_epoch;
         shard.repair = Some(Repair { history_epoch, started_at_ms, source: *source });
-        (shard.replicas, shard.moving) = (vec![*node], None);
+        shard.replicas = vec![*node];
+        shard.moving = None;
         shard.moves += 1;
     }
     // The proposer has checked that the other groups can still commit. Their moves are cancelled, and
@@ -62,7 +63,8 @@ pub(crate) fn start(
         config.shards.entry(group).and_modify(|shard| shard.moves += 1);
     }
     removed.iter().for_each(|node| forget_node(config, *node));
-    let (lost, shards) = (removed.iter().copied().collect(), shards.keys().copied().collect());
+    let lost = removed.iter().copied().collect();
+    let shards = shards.keys().copied().collect();
     Ok(Some(Event::RepairStarted { lost, shards }))
 }
 

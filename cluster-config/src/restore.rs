@@ -100,7 +100,8 @@ mod tests {
     }
 
     fn restore_spec(nodes: &[u64], replication: u32) -> RestoreSpec {
-        let (nodes, admission) = (node_specs(nodes), AdmissionState::default());
+        let nodes = node_specs(nodes);
+        let admission = AdmissionState::default();
         RestoreSpec { cluster: id("new"), nodes, replication, admission, at_ms: 9 }
     }
 

@@ -123,7 +123,8 @@ pub(crate) fn record_reports(config: &mut ClusterConfig, reports: &[SizeReport])
     for report in reports {
         let shard = config.shards.get_mut(&report.group);
         if let Some(shard) = shard.filter(|shard| shard.slots == report.slots) {
-            (shard.size, shard.load) = (report.size, report.load);
+            shard.size = report.size;
+            shard.load = report.load;
         }
     }
     update_planned_sizes(config).then_some(Event::PlannedSizesChanged)

@@ -84,7 +84,8 @@ impl AdmissionState {
     /// Returns the generation and certificate of each currently trusted CA, ascending.
     pub fn trusted_cas(&self) -> Vec<(u32, &str)> {
         let Some(ca) = &self.ca else { return Vec::new() };
-        let (generation, active) = (self.trust.generation, ca.certificate.as_str());
+        let generation = self.trust.generation;
+        let active = ca.certificate.as_str();
         match &self.trust.rotation {
             None => vec![(generation, active)],
             Some(CaRotation::Distributing { next }) => {

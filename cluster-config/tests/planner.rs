@@ -142,7 +142,8 @@ pub(crate) fn bootstrap(
 ) -> ClusterConfig {
     let eligible = |node: &&Node| node.state.accepts_replicas();
     let specs = nodes.iter().filter(|(_, node)| eligible(node)).map(|(id, node)| {
-        let (addresses, zone) = (node.addresses.clone(), node.zone.clone());
+        let addresses = node.addresses.clone();
+        let zone = node.zone.clone();
         (*id, NodeSpec { addresses, zone, weight: node.weight })
     });
     let command = Command::Bootstrap {
@@ -166,7 +167,9 @@ pub(crate) fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
     // Only moves are made here. `growth` tests the splits.
     let config = ClusterConfig { bootstrap_nodes: u32::MAX, ..config };
     let (previewed, after) = preview_plan(&config);
-    let (mut state, mut moved, mut all) = (Some(config), 0, Vec::new());
+    let mut state = Some(config);
+    let mut moved = 0;
+    let mut all = Vec::new();
     for _ in 0..400 {
         let config = state.as_ref().expect("bootstrapped");
         let commands = plan(config, PlanLimits::default());

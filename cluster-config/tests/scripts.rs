@@ -231,7 +231,8 @@ fn shard_line(id: GroupId, shard: &cluster_config::Shard) -> String {
         |split: &cluster_config::Split| format!(", splitting {:?} into {}", split.slots, split.to);
     let splitting = shard.splitting.as_ref().map_or_else(String::new, split);
     let parent = shard.parent.map_or_else(String::new, |parent| format!(", split from {parent}"));
-    let (start, end) = (shard.slots.start, shard.slots.end);
+    let start = shard.slots.start;
+    let end = shard.slots.end;
     let on = ids(&shard.replicas);
     format!("{id}: {start}..{end} on {on}{moving}{frozen}{splitting}{parent}")
 }

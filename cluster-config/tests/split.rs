@@ -100,7 +100,8 @@ proptest! {
             }
             let after = state.as_ref().expect("bootstrapped");
             for slot in (0..SLOTS).step_by(97).map(Slot) {
-                let (old_owner, new_owner) = (before.shard_of(slot), after.shard_of(slot));
+                let old_owner = before.shard_of(slot);
+                let new_owner = after.shard_of(slot);
                 prop_assert!(old_owner == new_owner || after.shards[&new_owner].parent == Some(old_owner), "{old_owner} to {new_owner}");
                 // A group's initial slots are exactly those that it or its descendants own now.
                 for group in after.shards.keys() {
@@ -120,7 +121,8 @@ proptest! {
 fn repeated_split_is_idempotent() {
     let mut state = cluster(2);
     let epoch = |state: &Option<ClusterConfig>| state.as_ref().expect("bootstrapped").epoch;
-    let (group, to) = (GroupId(1), GroupId(3));
+    let group = GroupId(1);
+    let to = GroupId(3);
     let request = |if_epoch| Command::SplitShard { group, slots: 4096..8192, if_epoch };
     let first = request(epoch(&state));
     assert!(apply(&mut state, 0, "", &first).event.is_some());

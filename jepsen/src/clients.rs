@@ -284,7 +284,8 @@ async fn create_conversations(
 
 /// Starts the workload. Returns the tasks that must finish before the final reads.
 fn start_workload(shared: &Arc<SharedState>, devices: &DeviceClients) -> JoinSet<()> {
-    let (seed, workload) = (shared.plan.seed, &shared.plan.workload);
+    let seed = shared.plan.seed;
+    let workload = &shared.plan.workload;
     let mut tasks = JoinSet::new();
     for native in &devices.native_clients {
         let actor = &shared.population.actors[native.actor()];

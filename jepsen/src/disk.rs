@@ -56,7 +56,8 @@ impl Disk {
     /// # Errors
     /// If no loop device is available, or this process may not mount.
     pub fn create(run_dir: &Path, name: &str, kind: DiskKind) -> Result<Self, HarnessError> {
-        let (image, mount) = (run_dir.join(format!("{name}.img")), run_dir.join(name));
+        let image = run_dir.join(format!("{name}.img"));
+        let mount = run_dir.join(name);
         fs::create_dir_all(&mount).context(mount.display())?;
         let mut disk = Self { kind, image, mount, device: None, mounted: false, frozen: false };
         if let DiskKind::LoopExt4 { mib } = kind {

@@ -129,7 +129,8 @@ mod tests {
         nodes: [u8; 2],
         kind: OpKind,
     ) {
-        let (conv, device) = (recorder.conversation("c"), recorder.device("anna", "1"));
+        let conv = recorder.conversation("c");
+        let device = recorder.device("anna", "1");
         let value = |seq| OpValue::Send {
             conv,
             device,

@@ -244,7 +244,8 @@ impl LifecycleReport {
 impl fmt::Display for StepResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let StepResult { name, took, acknowledged, baseline_p99_ms, p99_ms, .. } = self;
-        let (baseline, longest) = (self.baseline_max_ms, self.max_ms);
+        let baseline = self.baseline_max_ms;
+        let longest = self.max_ms;
         let mark = if self.is_within_limit() { "" } else { "  TOO LONG" };
         write!(
             f,
@@ -259,10 +260,8 @@ impl fmt::Display for StepResult {
 
 impl fmt::Display for LifecycleReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kills, transfers) = (
-            self.steps_of_kind(StepKind::Kill).count(),
-            self.steps_of_kind(StepKind::LeaderTransfer).count(),
-        );
+        let kills = self.steps_of_kind(StepKind::Kill).count();
+        let transfers = self.steps_of_kind(StepKind::LeaderTransfer).count();
         writeln!(
             f,
             "{:.0} messages per second; {} acknowledged, {} failed; {} read back, {} differences",
@@ -342,7 +341,8 @@ impl LifecycleArgs {
         result?;
         report.acknowledged = sent.iter().map(|sent| sent.receipts.len()).sum();
         report.failed = failed.len();
-        let (nodes, ca) = (cluster.addresses(), cluster.ca_pem()?);
+        let nodes = cluster.addresses();
+        let ca = cluster.ca_pem()?;
         let (read, differences) = runtime.block_on(compare_history(&sent, &failed, &nodes, &ca))?;
         let failures = failed.iter().map(|(text, error)| format!("failed: {text}: {error}"));
         report.differences = failures.take(DIFFERENCES_MAX).collect();
@@ -370,7 +370,8 @@ mod tests {
     use super::*;
 
     fn step(kind: StepKind, baseline_p99_ms: f64, p99_ms: f64, max_ms: u64) -> StepResult {
-        let (name, took) = ("step".to_owned(), Duration::from_secs(1));
+        let name = "step".to_owned();
+        let took = Duration::from_secs(1);
         let baseline_max_ms = 0;
         StepResult {
             name,

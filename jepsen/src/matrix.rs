@@ -43,7 +43,8 @@ pub struct Rotation {
 
 impl Rotation {
     fn select<T>(self, runs: &mut Vec<T>) {
-        let (count, all) = (self.count.get(), runs.len());
+        let count = self.count.get();
+        let all = runs.len();
         if count < all {
             runs.rotate_left(self.turn % all * count % all);
             runs.truncate(count);

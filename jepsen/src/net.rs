@@ -92,7 +92,8 @@ impl Network {
     }
 
     fn connect(&self, host: Host) -> Result<(), HarnessError> {
-        let (namespace, port) = (self.host(host), Self::bridge_port(host));
+        let namespace = self.host(host);
+        let port = Self::bridge_port(host);
         self.switch.ip(&format!(
             "link add name {port} type veth peer name eth0 netns {}",
             namespace.name()
@@ -193,7 +194,8 @@ impl Network {
     /// # Errors
     /// If the firewall rules cannot be changed.
     pub fn isolate_at_bridge(&self, node: u8) -> Result<(), HarnessError> {
-        let (node, clients) = (Host::Node(node).address(), Host::Client.address());
+        let node = Host::Node(node).address();
+        let clients = Host::Client.address();
         let table = format!(
             "table bridge severed {{
                chain passing {{

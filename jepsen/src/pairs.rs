@@ -67,7 +67,9 @@ pub fn coverage_section(entries: &[LedgerEntry], faults: &[String]) -> String {
     let took_effect = |entry: &LedgerEntry, fault: &String| {
         entry.faults.get(fault).is_some_and(|times| *times > 0)
     };
-    let (mut concurrent, mut in_one_run, mut missing) = (0, 0, Vec::new());
+    let mut concurrent = 0;
+    let mut in_one_run = 0;
+    let mut missing = Vec::new();
     for (position, one) in faults.iter().enumerate() {
         for other in &faults[position + 1..] {
             let pair = pair_name(one, other);

@@ -142,7 +142,8 @@ pub fn build(project: &Path) -> Result<PathBuf, String> {
             .then_some(())
             .ok_or_else(|| "cannot build the planted binary: cargo build failed".to_owned())
     };
-    let (dir, built) = (project.join(PLANTED_DIR), project.join("target/release/synod"));
+    let dir = project.join(PLANTED_DIR);
+    let built = project.join("target/release/synod");
     let planted = dir.join("synod");
     let copied = cargo(&["--features", "synod/planted"]).and_then(|()| {
         let describe_error = |error| format!("{}: {error}", planted.display());

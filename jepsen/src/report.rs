@@ -56,8 +56,12 @@ fn read_node_log(dir: &Path, node: u8, offset: u64, start: u64) -> Option<NodeLo
 /// Parses the RFC 3339 UTC timestamp at the start of a line into nanoseconds since the Unix epoch.
 fn parse_timestamp(line: &str) -> Option<u64> {
     let number = |from: usize, to: usize| line.get(from..to)?.parse::<u64>().ok();
-    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
+    let year = number(0, 4)?;
+    let month = number(5, 7)?;
+    let day = number(8, 10)?;
+    let hour = number(11, 13)?;
+    let minute = number(14, 16)?;
+    let second = number(17, 19)?;
     let fraction = line.get(20..)?;
     let digits: String = fraction.chars().take_while(char::is_ascii_digit).take(9).collect();
     let nanos: u64 = format!("{digits:0<9}").parse().ok()?;

@@ -62,7 +62,8 @@ mod tests {
         })
         .take(8)
         .collect();
-        let (mut same, mut other) = (SeededRng::new(7, 1), SeededRng::new(7, 2));
+        let mut same = SeededRng::new(7, 1);
+        let mut other = SeededRng::new(7, 2);
         assert!(first.iter().all(|value| *value == same.next_u64()));
         assert!(first.iter().any(|value| *value != other.next_u64()));
     }

@@ -239,7 +239,8 @@ mod tests {
     fn encrypted_run_without_key_change_is_unknown() {
         for (epochs, outcome) in [(1, Outcome::Unknown), (2, Outcome::Valid)] {
             let recorder = Recorder::new();
-            let (conv, device) = (recorder.conversation("c"), recorder.device("anna", "1"));
+            let conv = recorder.conversation("c");
+            let device = recorder.device("anna", "1");
             for epoch in 0..epochs {
                 let commit = OpValue::KeyCommit {
                     conv,

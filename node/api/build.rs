@@ -26,8 +26,8 @@ fn main() -> io::Result<()> {
             .expect("the file is inside the dist directory")
             .to_string_lossy();
         let name = name.replace('\\', "/");
-        let (compressed, mut encoder) =
-            (out.join(format!("{index}.gz")), GzEncoder::new(Vec::new(), Compression::best()));
+        let compressed = out.join(format!("{index}.gz"));
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         io::copy(&mut fs::File::open(&file)?, &mut encoder)?;
         fs::write(&compressed, encoder.finish()?)?;
         writeln!(list, "    ({name:?}, include_bytes!({file:?}), include_bytes!({compressed:?})),")

@@ -107,7 +107,8 @@ pub(crate) async fn monitor(
     mut config_rx: ClusterConfigWatch,
     drain_period: Arc<watch::Sender<Option<Duration>>>,
 ) {
-    let (mut partitioned, mut obstructed) = (HeldFor::default(), HeldFor::default());
+    let mut partitioned = HeldFor::default();
+    let mut obstructed = HeldFor::default();
     loop {
         let own = measure(&node);
         let is_fine = own.unreachable_nodes == 0 && own.unserved_groups == 0;
@@ -141,7 +142,8 @@ fn measure(node: &NodeHandle) -> Impairments {
             status.leader.is_some() && !is_stalled && status.has_quorum(is_reachable)
         })
     };
-    let (local, remote) = (node.expected_groups().unwrap_or_default(), node.remote_shards());
+    let local = node.expected_groups().unwrap_or_default();
+    let remote = node.remote_shards();
     let served = match disk_obstacle(node) {
         Some(_) => 0,
         None => {

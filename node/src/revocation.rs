@@ -27,7 +27,8 @@ pub(crate) async fn disconnect_users_of_unreachable_shards(node: NodeHandle, rou
     // For each shard, the first failed check, and whether its users have been disconnected since.
     let mut failing_since = BTreeMap::<GroupId, (Instant, bool)>::new();
     loop {
-        let (started_at, suspects) = (Instant::now(), unreachable_shards(&node));
+        let started_at = Instant::now();
+        let suspects = unreachable_shards(&node);
         // A node that reaches one follower can still read through it.
         let mut barriers = Vec::new();
         for (_, slots) in &suspects {

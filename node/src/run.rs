@@ -150,7 +150,8 @@ async fn run_once(
         config,
     };
     running.start_clock_task(clock);
-    let (data, node) = (running.config.data.clone(), running.node.clone());
+    let data = running.config.data.clone();
+    let node = running.node.clone();
     let result = tokio::select! {
         served = running.serve(metrics) => served,
         fatal = raft.wait_for_fatal_error() => Err(Error::Fatal(fatal)),
@@ -339,7 +340,8 @@ impl RunningNode {
 
     /// Starts the task that removes deleted and expired messages from the disk.
     fn start_compaction(&mut self) {
-        let (raft, tables) = (self.node.raft.clone(), Arc::clone(&self.tables));
+        let raft = self.node.raft.clone();
+        let tables = Arc::clone(&self.tables);
         let rows = ShardReader::new(Arc::clone(&tables));
         let index = self.search.clone().map(|search| index_compaction(search, rows));
         let compactor = Compactor::new(&self.config, raft, tables, index, Arc::clone(&self.clock));
@@ -375,7 +377,8 @@ impl RunningNode {
         assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins only once");
         let repairs = backup::finish_repairs(meta.clone(), access.shards.clone(), backups.clone());
         self.tasks.spawn_until_stopped("repairs", repairs);
-        let (cluster, tables) = (access.cluster.clone(), Arc::clone(&self.tables));
+        let cluster = access.cluster.clone();
+        let tables = Arc::clone(&self.tables);
         let clock = Arc::clone(&self.clock);
         let NodeHandle { raft, damages, .. } = self.node.clone();
         let background = self.background.clone();
@@ -536,7 +539,8 @@ impl RunningNode {
 /// Connects the compactor to the search index.
 fn index_compaction(search: Search, rows: ShardReader) -> CompactIndex {
     Box::new(move || {
-        let (search, rows) = (search.clone(), rows.clone());
+        let search = search.clone();
+        let rows = rows.clone();
         Box::pin(async move { search.compact(rows).await })
     })
 }

@@ -83,8 +83,8 @@ mod tests {
 
     async fn assert_lifecycle_notifications(name: &str, manager: UnixDatagram) {
         manager.set_read_timeout(Some(Duration::from_secs(20))).expect("the timeout is set");
-        let (notifier, stop) =
-            (SystemdNotifier::open(Some(name), Some("20000")), CancellationToken::new());
+        let notifier = SystemdNotifier::open(Some(name), Some("20000"));
+        let stop = CancellationToken::new();
         let address = "127.0.0.1:7400".parse().expect("an address");
         let sender = tokio::spawn(notifier.expect("the notifier opens").run(address, stop.clone()));
         let receiver = tokio::task::spawn_blocking(move || {

@@ -10,7 +10,8 @@ fn main() {
 }
 
 fn send_command() -> (ConversationId, Command) {
-    let (alice, bob) = (user("alice"), user("bob"));
+    let alice = user("alice");
+    let bob = user("bob");
     let id = ConversationId::direct(&alice, &bob);
     let body = Body {
         text: "x".repeat(300),

@@ -176,7 +176,9 @@ prop_compose! {
         chain in any::<[u8; 32]>(),
         erased in proptest::option::of(digest()),
     ) -> Message {
-        let (seq, order, chain) = (Seq(seq), OrderNumber(order), Chain(chain));
+        let seq = Seq(seq);
+        let order = OrderNumber(order);
+        let chain = Chain(chain);
         Message { conversation, seq, sender, device, order, message_id, at, body, chain, erased }
     }
 }

@@ -302,7 +302,8 @@ fn encode_report_command(command: &ReportCommand) -> Bytes {
 }
 
 fn encode_claim_name(name: &UserId, unused: Option<&UserId>) -> Bytes {
-    let (name, unused) = (name.to_string(), unused.map(UserId::to_string).unwrap_or_default());
+    let name = name.to_string();
+    let unused = unused.map(UserId::to_string).unwrap_or_default();
     let command = log::command::Command::ClaimName(log::ClaimName { name, unused });
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
@@ -315,7 +316,8 @@ pub fn encode_outbox_done(up_to: u64) -> Bytes {
 
 /// Encodes a [`Command::Split`].
 pub fn encode_split(to: GroupId, slots: &Range<u16>) -> Bytes {
-    let (from, end) = (slots.start.into(), slots.end.into());
+    let from = slots.start.into();
+    let end = slots.end.into();
     let command = log::command::Command::Split(log::Split { to: to.0, from, end });
     log::Command { command: Some(command) }.encode_to_vec().into()
 }

@@ -115,7 +115,8 @@ pub fn from_value<T: DeserializeOwned + 'static>(value: Value) -> serde_json::Re
 }
 
 fn is_value<T: 'static>() -> bool {
-    let (is_value, name) = (TypeId::of::<T>() == TypeId::of::<Value>(), type_name::<T>());
+    let is_value = TypeId::of::<T>() == TypeId::of::<Value>();
+    let name = type_name::<T>();
     debug_assert!(is_value || !name.contains(type_name::<Value>()), "use `AnyValue` in {name}");
     is_value
 }

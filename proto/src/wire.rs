@@ -120,7 +120,8 @@ mod tests {
     fn nested_backfills_the_length_for_any_size() {
         for length in [0, 127, 128, 16_383, 16_384, 2_097_151, 2_097_152] {
             let inner = vec![7; length];
-            let (mut out, mut expected) = (vec![1], vec![1]);
+            let mut out = vec![1];
+            let mut expected = vec![1];
             nested(&mut out, 3, |out| out.extend_from_slice(&inner));
             bytes_always(&mut expected, 3, &inner);
             assert!(out == expected, "mismatch for {length} bytes");

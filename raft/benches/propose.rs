@@ -52,7 +52,8 @@ async fn run_case(groups: u32, clients: u32, duration: Duration) {
         cluster.write(group, "first").await;
         leaders.push(cluster.group(cluster.leader(group).await, group));
     }
-    let (stop, committed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let committed = Arc::new(AtomicU64::new(0));
     let tasks: Vec<_> = (0..clients)
         .map(|client| {
             let group = leaders[client as usize % leaders.len()].clone();
@@ -60,7 +61,8 @@ async fn run_case(groups: u32, clients: u32, duration: Duration) {
         })
         .collect();
     tokio::time::sleep(duration / 4).await;
-    let (started, before) = (Instant::now(), committed.load(Ordering::Relaxed));
+    let started = Instant::now();
+    let before = committed.load(Ordering::Relaxed);
     tokio::time::sleep(duration).await;
     let rate =
         (committed.load(Ordering::Relaxed) - before) as f64 / started.elapsed().as_secs_f64();

@@ -86,7 +86,9 @@ pub fn disk_formats(bytes: &[u8]) {
 
 fn log_record(bytes: &Bytes) {
     let [index, term, node, kind, ..] = **bytes else { return };
-    let (index, term, node) = (index.into(), term.into(), node.into());
+    let index = index.into();
+    let term = term.into();
+    let node = node.into();
     let record = LogRecord { index, term, node, kind, payload: bytes.slice(4..) };
     let Ok(entry) = codec::decode_record(record) else { return };
     let encoded = codec::encode_record(entry);

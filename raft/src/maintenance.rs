@@ -199,7 +199,8 @@ fn purge_log(replica: &Arc<Replica>) {
     if retain_from < purged + PURGE_ENTRIES_MIN.min(replica.config.retain_entries.max(1)) {
         return;
     }
-    let (engine, up_to) = (replica.engine.clone(), retain_from - 1);
+    let engine = replica.engine.clone();
+    let up_to = retain_from - 1;
     replica.runtime.spawn(async move {
         // `watch_engine` reports it if openraft has stopped.
         let _ = engine.trigger().purge_log(up_to).await;

@@ -246,7 +246,8 @@ impl Replica {
         *leader_term = leading;
         metrics::counter!("raft_role_changes_total").increment(1);
         tracing::info!(group = %self.id, is_leader, term, "raft role changed");
-        let (state_machine, leader_term) = (self.state_machine.clone(), self.leader_term.clone());
+        let state_machine = self.state_machine.clone();
+        let leader_term = self.leader_term.clone();
         // The state machine may only be used from the group's thread. Each task reads the term when
         // it runs, so the last one to run delivers the current value.
         self.runtime.spawn(async move { state_machine.notify_leader_term(&leader_term).await });

@@ -54,13 +54,15 @@ impl GroupStartup {
     }
 
     async fn run(self, inner: &Arc<RaftInner>) -> Result<Arc<Replica>, Error> {
-        let (group, config) = (self.group, inner.config.clone());
-        let (clock, flush_notifier) = (inner.clock.clone(), inner.threads.flush_notifier(group));
+        let group = self.group;
+        let config = inner.config.clone();
+        let clock = inner.clock.clone();
+        let flush_notifier = inner.threads.flush_notifier(group);
         let log = SharedLogState::new(group, inner.fatal_latch.clone(), flush_notifier, clock);
         let store = LogStore::new(inner.journal.group(group.0), log.clone());
         let uses_reserve = self.machine.uses_reserve();
-        let (fatal_latch, use_blocking_pool) =
-            (inner.fatal_latch.clone(), config.threading != ThreadingMode::Simulation);
+        let fatal_latch = inner.fatal_latch.clone();
+        let use_blocking_pool = config.threading != ThreadingMode::Simulation;
         let state_machine = StateMachineHandle::open(
             group,
             self.machine,
@@ -70,7 +72,8 @@ impl GroupStartup {
         )
         .await?;
         prepare_storage(inner, group, &self.mode, &state_machine, &store).await?;
-        let (clock, fatal_latch) = (inner.clock.clone(), inner.fatal_latch.clone());
+        let clock = inner.clock.clone();
+        let fatal_latch = inner.fatal_latch.clone();
         let queue = ProposalQueue::new(&config, clock, fatal_latch, uses_reserve);
         let adapter =
             StateMachineAdapter::open(&config, state_machine.clone(), log.clone(), queue.clone())?;

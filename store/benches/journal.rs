@@ -34,7 +34,8 @@ fn record(index: u64) -> LogRecord {
 }
 
 fn append_and_wait(log: &GroupLog, record: LogRecord) {
-    let (done, thread) = (Arc::new(AtomicBool::new(false)), std::thread::current());
+    let done = Arc::new(AtomicBool::new(false));
+    let thread = std::thread::current();
     let index = record.index;
     let done_flag = Arc::clone(&done);
     log.append(

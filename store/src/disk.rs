@@ -149,7 +149,9 @@ mod tests {
     #[test]
     fn reserve_is_five_percent_within_its_bounds() {
         let low = |free_bytes, total_bytes| DiskSpace { free_bytes, total_bytes }.is_low();
-        let (mib, gib, tib) = (1 << 20, 1 << 30, 1 << 40);
+        let mib = 1 << 20;
+        let gib = 1 << 30;
+        let tib = 1 << 40;
         assert!(low(49, 100) && !low(50, 100), "a tiny disk reserves half");
         assert!(low(511 * mib, 4 * gib) && !low(512 * mib, 4 * gib), "space for a compaction");
         assert!(low(gib, 40 * gib) && !low(2 * gib, 40 * gib));

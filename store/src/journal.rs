@@ -235,8 +235,8 @@ impl Journal {
         let inner =
             JournalInner { shared, threads: Mutex::new(Vec::new()), lock: Mutex::new(Some(lock)) };
         if disk.execution_mode() == ExecutionMode::Threads {
-            let (writer_shared, maintenance_shared) =
-                (Arc::clone(&inner.shared), Arc::clone(&inner.shared));
+            let writer_shared = Arc::clone(&inner.shared);
+            let maintenance_shared = Arc::clone(&inner.shared);
             inner.spawn_thread(
                 &*disk,
                 "journal-writer",

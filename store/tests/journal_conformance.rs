@@ -137,7 +137,8 @@ fn random_calls_match_the_model_across_restarts(dir: &mut dyn TestDir) {
 fn entries_are_readable_before_they_are_durable(dir: &mut dyn TestDir) {
     let journal = open(dir);
     let log = journal.group(1);
-    let (inner, seen) = (log.clone(), Arc::new(Mutex::new(None)));
+    let inner = log.clone();
+    let seen = Arc::new(Mutex::new(None));
     let result = Arc::clone(&seen);
     wait(|done| {
         log.append(
@@ -255,7 +256,8 @@ fn large_purge_leaves_a_small_journal_that_opens(dir: &mut dyn TestDir) {
 
 fn lagging_group_does_not_pin_old_segments(dir: &mut dyn TestDir) {
     let journal = open(dir);
-    let (lagging, busy) = (journal.group(1), journal.group(2));
+    let lagging = journal.group(1);
+    let busy = journal.group(2);
     wait(|done| lagging.save_vote(Bytes::from_static(b"old vote"), done)).expect("durable");
     wait(|done| lagging.append((1..=30).map(|index| record(1, index, 1)).collect(), done))
         .expect("durable");
@@ -361,7 +363,8 @@ fn reads_that_race_with_recycling_never_fail(dir: &mut dyn TestDir) {
     let stop = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..3 {
-            let (log, stop) = (log.clone(), &stop);
+            let log = log.clone();
+            let stop = &stop;
             scope.spawn(move || {
                 while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                     for found in

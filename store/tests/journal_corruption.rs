@@ -96,7 +96,8 @@ fn with_last_batch(shift: usize, payload_bytes: usize) -> (MemoryDisk, String, R
 
 /// The suspect groups after `flip_bits` to a copy of the segment, whose last batch must be cut.
 fn suspects_after(disk: &MemoryDisk, name: &str, damage: impl FnOnce(&mut [u8])) -> Vec<u32> {
-    let (copy, mut bytes) = (disk.copy(), disk.contents(name).expect("the file exists"));
+    let copy = disk.copy();
+    let mut bytes = disk.contents(name).expect("the file exists");
     damage(&mut bytes);
     copy.put(name, bytes);
     let journal = open(copy).expect("the last batch is cut");
@@ -261,7 +262,8 @@ fn truncated_segment_is_rejected() {
 #[test]
 fn swapped_segments_are_rejected() {
     let (disk, names) = filled_journal();
-    let (one, two) = (disk.contents(&names[0]), disk.contents(&names[1]));
+    let one = disk.contents(&names[0]);
+    let two = disk.contents(&names[1]);
     disk.put(&names[0], two.expect("the file exists"));
     disk.put(&names[1], one.expect("the file exists"));
     assert_eq!(expect_corrupt(&disk), (names[0].clone(), 0));
@@ -338,7 +340,8 @@ fn no_single_bit_flip_yields_wrong_entries() {
         states.push(workload.model.clone());
     }
     journal.close();
-    let (full, cut) = (&states[states.len() - 1], &states[states.len() - 2]);
+    let full = &states[states.len() - 1];
+    let cut = &states[states.len() - 2];
     let files: Vec<_> = disk
         .list()
         .expect("a live disk")

@@ -103,7 +103,8 @@ fn nothing_is_acknowledged_after_a_failed_fsync() {
     let hooks = Arc::new(DiskHooks::default());
     let disk = HookedDisk { inner: Arc::new(inner.clone()), hooks: Arc::clone(&hooks) };
     let journal = Journal::open(Arc::new(disk), config()).expect("opens");
-    let (log, hook_calls) = (journal.group(1), Arc::new(AtomicUsize::new(0)));
+    let log = journal.group(1);
+    let hook_calls = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&hook_calls);
     journal.set_on_fatal(Box::new(move |error| {
         assert!(matches!(error, StoreError::Io { action: "sync", .. }));
@@ -205,7 +206,8 @@ fn append_until_full(journal: &Journal, from: u64) -> u64 {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the blocked read needs its own thread")]
 fn segment_is_not_recycled_while_being_read() {
-    let (disk, hooks) = (MemoryDisk::default(), Arc::new(DiskHooks::default()));
+    let disk = MemoryDisk::default();
+    let hooks = Arc::new(DiskHooks::default());
     let under_test = HookedDisk { inner: Arc::new(disk.clone()), hooks: Arc::clone(&hooks) };
     let config = JournalConfig { cache_bytes_per_group: 0, ..config() };
     let journal = Journal::open(Arc::new(under_test), config).expect("opens");

@@ -75,8 +75,10 @@ fn idle_journal_erases_purged_entries_from_active_and_spare_segments() {
 #[test]
 fn damage_to_the_last_batch_after_a_retirement_does_not_lose_the_journal() {
     const BATCH_MAGIC: &[u8] = b"BNYS";
-    let (directory, crashed) = (tempfile::tempdir(), tempfile::tempdir());
-    let (directory, crashed) = (directory.expect("a directory"), crashed.expect("a directory"));
+    let directory = tempfile::tempdir();
+    let crashed = tempfile::tempdir();
+    let directory = directory.expect("a directory");
+    let crashed = crashed.expect("a directory");
     let open = |path: &Path| {
         let disk = FsDisk::open(path.to_owned()).expect("usable");
         let config = JournalConfig { segment_bytes: 64 << 10, ..JournalConfig::new([1; 16]) };

@@ -19,7 +19,9 @@ fn filled_journal() -> (MemoryDisk, Journal) {
 
 /// Scrubs every segment. Returns the number of valid records and the errors.
 fn scrub_all(journal: &Journal) -> (u64, Vec<StoreError>) {
-    let (mut after, mut records, mut errors) = (0, 0, Vec::new());
+    let mut after = 0;
+    let mut records = 0;
+    let mut errors = Vec::new();
     while let Some(mut scrub) = journal.scrub(after) {
         after = scrub.segment();
         while scrub.read_chunk().expect("the disk reads") > 0 {}
@@ -49,12 +51,14 @@ fn scrub_of_intact_journal_reads_everything_and_finds_nothing() {
 fn scrub_finds_every_bit_flip_that_affects_recovery() {
     let (disk, journal) = filled_journal();
     let expected: Vec<_> = (0..2).map(|g| journal.group(g).state()).collect();
-    let (mut detected, mut rng) = (0, SeededRng(11));
+    let mut detected = 0;
+    let mut rng = SeededRng(11);
     for name in segment_names(&disk) {
         let used = disk.contents(&name).expect("present");
         let used = used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         for _ in 0..150 {
-            let (offset, mask) = (rng.below(used as u64), 1 << rng.below(8));
+            let offset = rng.below(used as u64);
+            let mask = 1 << rng.below(8);
             disk.flip_bits(&name, offset, mask).expect("present");
             let (_, errors) = scrub_all(&journal);
             if let [StoreError::Corrupt { file, .. }] = &errors[..] {

@@ -207,7 +207,8 @@ fn readers_never_see_half_a_batch(variant: EngineVariant) {
             let mut step = 0u64;
             while !done.load(Ordering::Relaxed) {
                 step += 1;
-                let (from, to) = (step * 7 % ROWS, step * 13 % ROWS);
+                let from = step * 7 % ROWS;
+                let to = step * 13 % ROWS;
                 if from == to || balance[from as usize] == 0 {
                     continue;
                 }

@@ -250,8 +250,8 @@ fn read_state(variant: EngineVariant, dir: &Path) -> Result<(u64, Vec<Row>), Sto
 /// violation.
 fn kill_repeatedly(variant: EngineVariant, real_flush: bool) -> Result<u64, Violation> {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (mut checker, mut delays) =
-        (CrashChecker::new(variant), CrashDelays(variant.engine as u64));
+    let mut checker = CrashChecker::new(variant);
+    let mut delays = CrashDelays(variant.engine as u64);
     for _ in 0..KILLS {
         let writer = ChildWriter::start(variant, real_flush, dir.path());
         let flushed = writer.kill_after(delays.next());
@@ -264,8 +264,8 @@ fn kill_repeatedly(variant: EngineVariant, real_flush: bool) -> Result<u64, Viol
 /// cannot create a loop-mounted disk.
 fn cut_power_repeatedly(variant: EngineVariant, real_flush: bool) -> Option<Vec<Violation>> {
     let disk = power::LoopbackDisk::create_or_skip(700)?;
-    let (mut checker, mut delays) =
-        (CrashChecker::new(variant), CrashDelays(7 + variant.engine as u64));
+    let mut checker = CrashChecker::new(variant);
+    let mut delays = CrashDelays(7 + variant.engine as u64);
     let mut violations = Vec::new();
     let mut dir = disk.path().join("node 0");
     std::fs::create_dir(&dir).expect("a directory");

@@ -201,11 +201,13 @@ fn bench_echo(kind: BenchTransport, window: usize) -> (f64, f64) {
             )));
         }
         tokio::time::sleep(WARM_UP).await;
-        let (before, cpu, started) =
-            (echoed.load(Ordering::Relaxed), server.cpu_seconds(), Instant::now());
+        let before = echoed.load(Ordering::Relaxed);
+        let cpu = server.cpu_seconds();
+        let started = Instant::now();
         tokio::time::sleep(MEASUREMENT_TIME).await;
         let count = (echoed.load(Ordering::Relaxed) - before) as f64;
-        let (cpu, time) = (server.cpu_seconds() - cpu, started.elapsed().as_secs_f64());
+        let cpu = server.cpu_seconds() - cpu;
+        let time = started.elapsed().as_secs_f64();
         done.store(true, Ordering::Relaxed);
         for client in clients {
             client.await.unwrap();
@@ -254,7 +256,8 @@ fn bench_idle(kind: BenchTransport) -> (f64, f64) {
         }
         let memory = (server.resident_kib() - before) as f64 / IDLE_CONNECTIONS as f64;
         tokio::time::sleep(WARM_UP).await;
-        let (cpu, started) = (server.cpu_seconds(), Instant::now());
+        let cpu = server.cpu_seconds();
+        let started = Instant::now();
         tokio::time::sleep(MEASUREMENT_TIME).await;
         let cpu = (server.cpu_seconds() - cpu) * 1e6 / started.elapsed().as_secs_f64();
         (memory, cpu / IDLE_CONNECTIONS as f64)

@@ -252,9 +252,11 @@ impl Admission {
         if !self.0.evict_if_full(table, None) {
             return Err("total");
         }
-        let (id, outcome) = (table.next_id, Arc::<EvictionOutcome>::default());
+        let id = table.next_id;
+        let outcome = Arc::<EvictionOutcome>::default();
         table.next_id += 1;
-        let (address, status) = (address_bucket(address), Status::Unauthenticated);
+        let address = address_bucket(address);
+        let status = Status::Unauthenticated;
         table.insert(id, Record { address, status, is_shared, outcome: Arc::clone(&outcome) });
         Ok(ConnectionPermit(Arc::new(PermitInner { id, outcome, shared: Arc::clone(&self.0) })))
     }
@@ -343,12 +345,14 @@ impl ConnectionPermit {
     /// Counts a proxy's connection under the address of the one client that it carries. False if
     /// protected connections fill that address's cap.
     pub(crate) fn reassign(&self, client: IpAddr) -> bool {
-        let (PermitInner { id, shared, .. }, client) = (&*self.0, address_bucket(client));
+        let PermitInner { id, shared, .. } = &*self.0;
+        let client = address_bucket(client);
         let mut table = shared.table.lock();
         let Some(mut record) = table.remove(*id) else { return false };
         let admitted = shared.evict_if_full(&mut table, Some(client));
         if admitted {
-            (record.address, record.is_shared) = (client, false);
+            record.address = client;
+            record.is_shared = false;
         }
         table.insert(*id, record);
         admitted
@@ -440,7 +444,8 @@ mod tests {
         let admission = Admission::new(4, 4, || {});
         let protected = sign_in(&admission, "10.0.0.2");
         let bystander = connect(&admission, "10.0.0.1");
-        let (older, newer) = (connect(&admission, "10.0.0.2"), connect(&admission, "10.0.0.2"));
+        let older = connect(&admission, "10.0.0.2");
+        let newer = connect(&admission, "10.0.0.2");
         let _newcomer = connect(&admission, "10.0.0.3");
         let evicted = [&protected, &bystander, &older, &newer].map(is_evicted);
         assert_eq!(evicted, [false, false, true, false]);

@@ -349,7 +349,8 @@ fn ca_params(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
 
 fn set_validity(params: &mut CertificateParams, validity: Validity) {
     let at = |ms| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_millis(ms);
-    (params.not_before, params.not_after) = (at(validity.from_ms), at(validity.until_ms));
+    params.not_before = at(validity.from_ms);
+    params.not_after = at(validity.until_ms);
 }
 
 fn distinguished_name(common_name: &str) -> DistinguishedName {

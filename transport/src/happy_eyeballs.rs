@@ -52,7 +52,8 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let listener = socket.listen(1).expect("it listens");
-        let (address, mut backlog) = (listener.local_addr().expect("bound"), Vec::new());
+        let address = listener.local_addr().expect("bound");
+        let mut backlog = Vec::new();
         while let Ok(stream) = timeout(ATTEMPT_DELAY, TcpStream::connect(address)).await {
             backlog.push(stream.expect("the backlog had space"));
         }

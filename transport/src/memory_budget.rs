@@ -181,7 +181,8 @@ impl MemoryReservation {
         bytes: usize,
         may_grow: fn(&Charge, &BudgetUsage, usize) -> bool,
     ) -> bool {
-        let (before, after) = (self.bytes, bytes.saturating_sub(self.uncounted_bytes));
+        let before = self.bytes;
+        let after = bytes.saturating_sub(self.uncounted_bytes);
         let Some(charge) = self.memory.0.as_ref().filter(|_| after != before) else { return true };
         let charge = &mut *charge.lock();
         let mut usage = charge.budget.usage.lock();
@@ -237,7 +238,8 @@ mod tests {
     #[test]
     fn authentication_moves_what_is_already_reserved() {
         let budget = MemoryBudget::new(800, 100);
-        let (flood, request) = (anonymous(&budget, 1), anonymous(&budget, 1));
+        let flood = anonymous(&budget, 1);
+        let request = anonymous(&budget, 1);
         let _held = [flood.force_reserve(100), request.force_reserve(10)];
         assert!(!request.is_within_budget());
         request.charge_to_account("alice");
@@ -259,7 +261,8 @@ mod tests {
         for budget in [MemoryBudget::new(400, usize::MAX), MemoryBudget::new(usize::MAX, 400)] {
             let memory = anonymous(&budget, 1);
             memory.charge_to_account("alice");
-            let (_first, mut second) = (memory.force_reserve(400), memory.reservation());
+            let _first = memory.force_reserve(400);
+            let mut second = memory.reservation();
             assert!(!second.try_resize(1));
             assert!(second.try_resize_with_headroom(100) && !second.try_resize_with_headroom(101));
         }

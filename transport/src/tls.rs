@@ -197,8 +197,10 @@ impl ClientTls {
     /// server one for its IP address.
     #[must_use]
     pub fn with_hosts(&self, hosts: BTreeMap<SocketAddr, String>) -> Self {
-        let (tcp, quic) = (Arc::clone(&self.inner.tcp), Arc::clone(&self.inner.quic));
-        let (endpoints, resolved_hosts) = (QuicEndpoints::default(), RwLock::default());
+        let tcp = Arc::clone(&self.inner.tcp);
+        let quic = Arc::clone(&self.inner.quic);
+        let endpoints = QuicEndpoints::default();
+        let resolved_hosts = RwLock::default();
         Self { inner: Arc::new(ClientTlsInner { tcp, quic, endpoints, hosts, resolved_hosts }) }
     }
 

@@ -107,8 +107,8 @@ async fn partition_blocks_both_directions_and_healing_restores_all_lanes() {
         }
     }
     for _ in 0..3 {
-        let (mut at_a, mut at_b) =
-            (a.transport.subscribe_liveness(), b.transport.subscribe_liveness());
+        let mut at_a = a.transport.subscribe_liveness();
+        let mut at_b = b.transport.subscribe_liveness();
         a.transport.partition_from(BTreeSet::from([2]));
         assert_eq!(next_event(&mut at_a).await, LivenessEvent { node: 2, alive: false });
         assert_eq!(next_event(&mut at_b).await, LivenessEvent { node: 1, alive: false });

@@ -127,7 +127,8 @@ fn check_alerts(text: &str, metrics: &Metrics, runbooks: &str) -> Vec<Finding> {
     let mut alert_names = BTreeSet::new();
     for rule in parse_rules(text) {
         let field = |name: &str| rule.as_mapping_get(name).and_then(Yaml::as_str).unwrap_or("");
-        let (name, expression) = (field("alert"), field("expr").trim());
+        let name = field("alert");
+        let expression = field("expr").trim();
         let mut report =
             |message: String| findings.push(Finding::new(ALERTS, 0, format!("{name}: {message}")));
         if !alert_names.insert(name.to_owned()) || !name.starts_with("Synod") {

@@ -46,7 +46,8 @@ pub(crate) fn run() -> bool {
 
 fn build_all() -> Result {
     let target = std::path::absolute(paths::target_dir())?;
-    let (prefix, dist) = (target.join("release/package"), target.join("dist"));
+    let prefix = target.join("release/package");
+    let dist = target.join("dist");
     for dir in [&prefix, &dist] {
         if dir.exists() {
             fs::remove_dir_all(dir)?;

@@ -80,7 +80,8 @@ fn is_instrumented(arguments: &[OsString]) -> bool {
 
 /// Builds the fuzzer and runs the selected targets. Returns true if none of them failed.
 pub(crate) fn run(options: &FuzzOptions) -> bool {
-    let (root, target_dir) = (paths::workspace_root(), paths::target_dir());
+    let root = paths::workspace_root();
+    let target_dir = paths::target_dir();
     if !build() {
         eprintln!("failed: cannot build the fuzzer (it needs a C++ compiler)");
         return false;
@@ -148,7 +149,8 @@ impl FuzzRun {
             file: root.join(format!("tests/fuzz/corpus/{name}.hex")),
             dir: work.join(name).join("corpus"),
         };
-        let (new_inputs, seeds) = (work.join(name).join("grown"), work.join(name).join("seeds"));
+        let new_inputs = work.join(name).join("grown");
+        let seeds = work.join(name).join("seeds");
         for dir in [&new_inputs, &seeds] {
             let _ = fs::create_dir_all(dir);
         }
@@ -192,7 +194,8 @@ impl FuzzRun {
             line.map_or_else(|| "?".to_owned(), |line| line.trim_matches([':', ' ']).to_owned())
         };
         let executed = stat("stat::number_of_executed_units");
-        let (added, memory) = (stat("stat::new_units_added"), stat("stat::peak_rss_mb"));
+        let added = stat("stat::new_units_added");
+        let memory = stat("stat::peak_rss_mb");
         if passed {
             println!(
                 "ok: {}: {executed} inputs, {added} with new coverage, {memory} MiB",

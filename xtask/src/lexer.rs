@@ -39,7 +39,8 @@ fn non_code_len(rest: &str, before: Option<char>) -> usize {
 
 fn block_comment_len(rest: &str) -> usize {
     let bytes = rest.as_bytes();
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < bytes.len() {
         match &bytes[at..(at + 2).min(bytes.len())] {
             b"/*" => (depth, at) = (depth + 1, at + 2),

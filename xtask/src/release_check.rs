@@ -106,10 +106,12 @@ fn run_steps(
     report.push_str("| Step | Command | Result | Seconds |\n| --- | --- | --- | --: |\n");
     let mut failures = 0;
     for (name, step) in steps {
-        let ((variable, arguments), command) = (split_variable(step), command_line(step));
+        let (variable, arguments) = split_variable(step);
+        let command = command_line(step);
         let path = logs.join(format!("{name}.log"));
         println!("{name}: {command} > {}", path.display());
-        let (log, started_at) = (File::create(&path)?, Instant::now());
+        let log = File::create(&path)?;
+        let started_at = Instant::now();
         let (mut program, arguments) = match arguments.strip_prefix("synod ") {
             Some(rest) => (subprocess::program(paths::target_dir().join("release/synod")), rest),
             None if arguments.starts_with("./") => (subprocess::program(arguments), ""),

@@ -58,7 +58,8 @@ fn run_planted_bugs(simulator: &Path, arguments: &[String]) -> bool {
         let at = arguments.iter().position(|argument| argument == name)?;
         arguments.get(at + 1)?.parse::<usize>().ok()
     };
-    let (count, from) = (value("--rotate").unwrap_or(usize::MAX), value("--from").unwrap_or(0));
+    let count = value("--rotate").unwrap_or(usize::MAX);
+    let from = value("--from").unwrap_or(0);
     let listed = Command::new(simulator).arg("planted").output();
     let Ok(listed) = listed else { return false };
     let listed = String::from_utf8_lossy(&listed.stdout);

@@ -36,10 +36,12 @@ pub(crate) fn run(previous_release: Option<PathBuf>) -> ExitCode {
 /// Builds the commit that last froze the formats, and the working tree. These are debug builds, in
 /// which the fault suite can turn on one more feature level.
 fn build_stand_ins() -> Result<[PathBuf; 2], Box<dyn Error>> {
-    let (root, dir) = (paths::workspace_root(), paths::target_dir().join("upgrade"));
+    let root = paths::workspace_root();
+    let dir = paths::target_dir().join("upgrade");
     let log = ["log", "-1", "--format=%h", "--abbrev=10", "--", FROZEN_FORMATS];
     let commit = subprocess::output(program("git").args(log).current_dir(root))?;
-    let (commit, dir) = (commit.trim(), std::path::absolute(dir)?);
+    let commit = commit.trim();
+    let dir = std::path::absolute(dir)?;
     let source = dir.join(commit);
     if !source.exists() {
         check(program("git").args(["clone", "--quiet", "--no-checkout"]).args([root, &source]))?;

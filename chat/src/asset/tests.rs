@@ -126,7 +126,9 @@ fn renewed_grant_is_not_revoked() {
 
 #[test]
 fn quota_charges_each_asset_once_and_release_refunds_it() {
-    let (mut storage, mut one, mut other) = (StorageUsage::default(), None, None);
+    let mut storage = StorageUsage::default();
+    let mut one = None;
+    let mut other = None;
     let reserve = |size| StorageCommand::Reserve { size, limit: 10_000 };
     let at = Timestamp(3);
     let mut apply = |charge: &mut Option<AssetCharge>, command: StorageCommand| {

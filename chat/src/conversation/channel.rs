@@ -251,7 +251,8 @@ pub(super) fn admit(
     }
     *channel = ChannelHead { member_count, membership_epoch: channel.membership_epoch.next() };
     let head = &conversation.head;
-    let (joined_at, joined_change) = (head.last_seq, head.last_change.next());
+    let joined_at = head.last_seq;
+    let joined_change = head.last_change.next();
     let member = Member { role: Role::Member, joined_at, joined_change, passive };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     let added = new.iter().cloned().collect();

@@ -125,8 +125,9 @@ impl Conversation {
         let removal = |device| match self.device_rows(user, device) {
             (None, None) => None,
             (cursor, sender_state) => {
-                let (user, cursor, sender_state) =
-                    (user.clone(), cursor.cloned(), sender_state.cloned());
+                let user = user.clone();
+                let cursor = cursor.cloned();
+                let sender_state = sender_state.cloned();
                 Some((device, CleanupCommand::RemoveDevice { user, device, cursor, sender_state }))
             }
         };

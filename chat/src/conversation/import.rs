@@ -40,7 +40,8 @@ pub(super) fn import(
         None => state.as_mut().expect("checked above"),
     };
     let head = &mut conversation.head;
-    (head.last_at, head.created_at) = (sent_at, head.created_at.min(sent_at));
+    head.last_at = sent_at;
+    head.created_at = head.created_at.min(sent_at);
     head.imported = head.last_seq.next();
     let last = conversation.sender_states.get(&message.device).map(|state| state.last_order);
     let mut applied =

@@ -89,9 +89,11 @@ pub(super) fn create_group(
     let members = new.members.iter().map(|user| (user.clone(), member(Role::Member)));
     let mut members: BTreeMap<_, _> = members.collect();
     members.insert(new.owner.clone(), member(Role::Owner));
-    let (group, name) = (new.group.clone(), new.name.to_owned());
+    let group = new.group.clone();
+    let name = new.name.to_owned();
     let kind = ConversationKind::Group { group, name, history: new.history };
-    let (member_count, membership_epoch) = (members.len() as u64, ChannelHead::FIRST_EPOCH);
+    let member_count = members.len() as u64;
+    let membership_epoch = ChannelHead::FIRST_EPOCH;
     let channel = new.channel.then_some(ChannelHead { member_count, membership_epoch });
     let head = ConversationHead { channel, ..ConversationHead::new(kind, at) };
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
@@ -177,7 +179,8 @@ fn admit_to_group(
     }
     let change =
         append_change(conversation, id, at, by, ChangeKind::Added { members: new.clone() });
-    let (joined_at, joined_change) = (conversation.head.last_seq, change.number);
+    let joined_at = conversation.head.last_seq;
+    let joined_change = change.number;
     let member = Member { role: Role::Member, joined_at, joined_change, passive };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     // The backend may add members to a group that everyone has left.
@@ -227,13 +230,15 @@ pub(super) fn remove_member(
     let outbox = vec![OutboxOp::RemoveFromList { user: user.clone(), conversation: id }];
     let change = append_change(conversation, id, at, by, kind);
     encryption::require_rekey(&mut conversation.head);
-    let (progress, joined_at) = (conversation.user_progress(user), member.joined_at);
-    let (delivered, read) =
-        (progress.delivered.max(joined_at), progress.public_read.max(joined_at));
+    let progress = conversation.user_progress(user);
+    let joined_at = member.joined_at;
+    let delivered = progress.delivered.max(joined_at);
+    let read = progress.public_read.max(joined_at);
     let stored = Departure::after_removal(by == user, change.number);
     let mut applied = group_changed(Arc::clone(&change), members, outbox);
     applied.writes.departures.insert(user.clone(), stored);
-    let (user, watermarks) = (user.clone(), conversation.watermarks());
+    let user = user.clone();
+    let watermarks = conversation.watermarks();
     let departure = MemberDeparture { change, user, delivered, read, watermarks };
     ApplyResult { event: Some(Event::MemberLeft(Box::new(departure))), ..applied }
 }

@@ -133,7 +133,8 @@ pub struct LowestTwo {
 
 impl LowestTwo {
     fn from_positions<'a>(positions: impl Iterator<Item = (Seq, &'a UserId)>) -> Self {
-        let (mut lowest, mut second) = (None, None);
+        let mut lowest = None;
+        let mut second = None;
         for entry in positions {
             if lowest.is_none_or(|lowest| entry < lowest) {
                 second = lowest.replace(entry);

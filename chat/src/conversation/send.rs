@@ -285,7 +285,8 @@ pub(super) fn accept(
     // Without other members, the message counts as delivered and read immediately.
     let is_alone = conversation.members.len() == 1;
     let reached = if is_alone { conversation.head.last_receipt_seq() } else { Seq(0) };
-    let (seq, at) = (message.seq, message.at);
+    let seq = message.seq;
+    let at = message.at;
     let info =
         CommitInfo { seq, at, order, delivered: reached, read: reached, ..CommitInfo::default() };
     let dedup =

@@ -63,7 +63,8 @@ pub(super) fn record(
         return false;
     }
     let Some(visible_from) = conversation.visible_from(user) else { return false };
-    let (last_invisible, last_seq) = (Seq(visible_from.0 - 1), conversation.head.last_seq);
+    let last_invisible = Seq(visible_from.0 - 1);
+    let last_seq = conversation.head.last_seq;
     let read_before = conversation.user_progress(user).read.max(last_invisible);
     let stored = conversation.member_histories.get(user);
     let before = stored.map(|row| row.unreadable.clone()).unwrap_or_default();

@@ -87,7 +87,8 @@ pub(super) fn update_usage(
         usage.current = UsageReport { bytes, changed_at };
         if usage.is_report_due() {
             usage.reported = bytes;
-            let (user, report) = (user.clone(), usage.current);
+            let user = user.clone();
+            let report = usage.current;
             outbox.push(OutboxOp::ReportUsage { user, conversation: id, report });
         }
         *usage
@@ -179,7 +180,8 @@ mod tests {
     fn joining_and_banning_are_charged_to_the_user_who_acts() {
         let [alice, bob] = ["alice", "bob"].map(|name| UserId::parse(name).expect("valid"));
         let group = GroupId::parse("team").expect("valid");
-        let (id, mut state) = (ConversationId::group(&group), None);
+        let id = ConversationId::group(&group);
+        let mut state = None;
         let mut bytes_after = |command| {
             apply(&mut state, id, Timestamp(1), command, &PrefetchedRows::default());
             let usage = &state.as_ref().expect("created").usage;

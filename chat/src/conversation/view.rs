@@ -173,8 +173,8 @@ impl ConversationView {
 
     /// Like [`Conversation::read_by`], among the users for whom the view was read.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        let (mut readers, watermarks) =
-            (self.members_at_or_past(seq, |progress| progress.public_read), self.watermarks());
+        let mut readers = self.members_at_or_past(seq, |progress| progress.public_read);
+        let watermarks = self.watermarks();
         readers.retain(|user| !watermarks.is_unreadable_for(seq, user));
         readers
     }
@@ -212,7 +212,8 @@ impl ConversationView {
             let excluded = joined_later + u64::from(is_visible && own >= seq);
             all.count_at_or_above(seq).saturating_sub(excluded)
         };
-        let (receipts, own) = (&self.receipts, self.user_progress(except));
+        let receipts = &self.receipts;
+        let own = self.user_progress(except);
         let unreadable = receipts.unreadable.iter().filter(|(user, member)| {
             let may_see = self.head.history_start_after(member.joined_at) <= seq;
             *user != except && may_see && member.ranges.contains(seq)

@@ -92,7 +92,8 @@ fn member_limit_applies_to_create_and_add() {
 fn encrypted_group_has_lower_member_limit() {
     let limit = ENCRYPTED_MEMBERS_MAX as u64;
     let refused = Outcome::Refused(Refusal::TooManyMembers { limit });
-    let (mut large, mut small) = (None, None);
+    let mut large = None;
+    let mut small = None;
     assert!(matches!(
         apply_to_group(&mut large, &create(ENCRYPTED_MEMBERS_MAX)),
         Outcome::Accepted(_)

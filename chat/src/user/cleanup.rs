@@ -47,7 +47,8 @@ pub(super) fn record_ended(user: &mut User, at: Timestamp, writes: &mut UserWrit
         {
             ended.remove(&oldest);
         }
-        (writes.account, writes.cleanup) = (true, true);
+        writes.account = true;
+        writes.cleanup = true;
     }
 }
 
@@ -63,11 +64,14 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     user.password_hash.clear();
     user.display_name.clear();
     let avatar = user.avatar.take().is_some();
-    (user.custom, user.issuer_name) = (None, None);
+    user.custom = None;
+    user.issuer_name = None;
     user.evicted_devices.clear();
     user.known_addresses.clear();
     user.device_last_seen.clear();
-    (user.last_seen, user.hide_read, user.hide_presence) = (Timestamp(0), false, false);
+    user.last_seen = Timestamp(0);
+    user.hide_read = false;
+    user.hide_presence = false;
     let blocks = std::mem::take(&mut user.blocks).into_keys().collect();
     let writes = UserWriteSet {
         settings: true,

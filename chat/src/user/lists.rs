@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn full_block_list_evicts_only_lifted_blocks() {
-        let (mut state, at) = (None, Timestamp(1));
+        let mut state = None;
+        let at = Timestamp(1);
         let origin = AccountOrigin::Password;
         let create = UserCommand::Create { password_hash: String::new(), origin };
         apply_user(&mut state, at, &create, false);

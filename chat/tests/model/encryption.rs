@@ -157,7 +157,8 @@ proptest! {
             owner: user(0),
             members: members.clone(),
             history: HistoryVisibility::All, passive: false, custom: None, channel: false, origin: None };
-        let (mut state, prefetched) = (None, PrefetchedRows::default());
+        let mut state = None;
+        let prefetched = PrefetchedRows::default();
         apply(&mut state, id, Timestamp(1), create, &prefetched);
         let mut model =
             Model { members: vec![members], removals: Vec::new(), handshakes: Vec::new() };

@@ -37,7 +37,8 @@ pub(crate) fn applied_user(applied: &UserApplyResult) -> Vec<String> {
 
 pub(crate) fn cleanup(cleanup: &chat::Cleanup) -> String {
     let ended: Vec<u64> = cleanup.ended.keys().map(|device| device.0).collect();
-    let (finished, requested) = (cleanup.finished, cleanup.requested);
+    let finished = cleanup.finished;
+    let requested = cleanup.requested;
     let erase = if cleanup.erase { ", erase" } else { "" };
     format!("  cleanup: devices {ended:?}, finished {finished} of {requested}{erase}")
 }
@@ -49,7 +50,8 @@ pub(crate) fn conversation(state: &Conversation) -> Vec<String> {
     }
     for (user, member) in &state.members {
         let progress = state.user_progress(user);
-        let (delivered, read) = (state.delivered_watermark(user), state.read_watermark(user));
+        let delivered = state.delivered_watermark(user);
+        let read = state.read_watermark(user);
         lines.push(format!(
             "  {user}: {:?}, visible from {}, delivered {}, read {}; \
              others: delivered {delivered}, read {read}",
@@ -92,8 +94,10 @@ fn event(event: &Event) -> String {
             if text != message.body.text {
                 text.push('…');
             }
-            let (seq, sender, device, id) =
-                (message.seq, &message.sender, message.device.0, &message.message_id);
+            let seq = message.seq;
+            let sender = &message.sender;
+            let device = message.device.0;
+            let id = &message.message_id;
             let suffix = body_suffix(&message.body);
             format!("  event: message {seq} from {sender}/{device} as {id}: {text:?}{suffix}")
         }
@@ -132,7 +136,8 @@ fn names(users: &BTreeSet<UserId>) -> String {
 }
 
 fn change(change: &Change) -> String {
-    let (number, by) = (change.number, &change.by);
+    let number = change.number;
+    let by = &change.by;
     let description = match &change.kind {
         ChangeKind::Edited { seq, text: Some(text), .. } => {
             format!("edited message {seq}: {text:?}")

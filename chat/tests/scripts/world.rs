@@ -65,7 +65,8 @@ impl World {
                 let seq = Seq(number(&words.word()));
                 words.expect("of");
                 let id = self.resolve(&user, &words.word());
-                let (read, hidden) = (verb != "acks", verb == "reads-privately");
+                let read = verb != "acks";
+                let hidden = verb == "reads-privately";
                 self.apply(
                     id,
                     Command::Confirm {
@@ -114,16 +115,19 @@ impl World {
             "creates" => self.run_create_group(user, &mut words),
             "adds" => {
                 let members = users(words.until("to"));
-                let (id, passive) = (group_id(&words.word()), words.skip_if("as-user"));
+                let id = group_id(&words.word());
+                let passive = words.skip_if("as-user");
                 self.apply(id, Command::AddMembers { by: user, members, passive })
             }
             "blocks" | "unblocks" => {
-                let (other, blocked) = (self::user(&words.word()), verb == "blocks");
+                let other = self::user(&words.word());
+                let blocked = verb == "blocks";
                 let id = ConversationId::direct(&user, &other);
                 self.apply(id, Command::SetBlock { by: user, user: other, blocked })
             }
             "bans" | "unbans" => {
-                let (other, banned) = (self::user(&words.word()), verb == "bans");
+                let other = self::user(&words.word());
+                let banned = verb == "bans";
                 words.expect("from");
                 self.apply(
                     group_id(&words.word()),
@@ -209,7 +213,8 @@ impl World {
             }),
         };
         let encrypted = Some(Arc::new(EncryptedPayload { epoch, content, silent: false }));
-        let (order, body) = (None, Body { text, encrypted, ..Body::default() });
+        let order = None;
+        let body = Body { text, encrypted, ..Body::default() };
         let grant_epoch = GrantEpoch::default();
         let send = SendMessage {
             sender,
@@ -265,7 +270,8 @@ impl World {
             }
             "is-closed-in" => CleanupCommand::CloseDirect { user },
             _ => {
-                let (state, is_stale) = (&self.conversations[&id], words.skip_if("stale"));
+                let state = &self.conversations[&id];
+                let is_stale = words.skip_if("stale");
                 let cursor = state.cursors.get(&device).cloned();
                 let sender_state = state.sender_states.get(&device).filter(|_| !is_stale).cloned();
                 CleanupCommand::RemoveDevice { user, device, cursor, sender_state }
@@ -281,8 +287,10 @@ impl World {
                 words.expect(keyword);
                 words.word()
             });
-        let (change, expires_at) = (ChangeNumber(number(&change)), Timestamp(number(&until)));
-        let (inviter, invitation) = (user(&inviter), chat::InvitationId { expires_at, change });
+        let change = ChangeNumber(number(&change));
+        let expires_at = Timestamp(number(&until));
+        let inviter = user(&inviter);
+        let invitation = chat::InvitationId { expires_at, change };
         let command = match verb {
             "accepts" => Command::AcceptInvitation { user: by, inviter, invitation },
             _ => Command::RevokeInvitation { by, inviter, invitation },
@@ -490,7 +498,8 @@ impl World {
             }
             "changes" => {
                 words.expect("password");
-                let (old, new) = (words.word(), words.word());
+                let old = words.word();
+                let new = words.word();
                 UserCommand::ChangePassword { old, new, keep: device }
             }
             "sets" => {

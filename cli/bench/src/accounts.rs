@@ -51,8 +51,10 @@ pub(super) struct Provisioner<'a> {
 impl<'a> Provisioner<'a> {
     pub(super) fn new(http: Client, target: &'a TargetCluster) -> Provisioner<'a> {
         let prefix = format!("bench-{}", random::generate_secret(6));
-        let (nodes, admin_token) = (&target.config.nodes, target.admin_token.as_deref());
-        let (password, creation_token) = (random::generate_secret(16), OnceLock::new());
+        let nodes = &target.config.nodes;
+        let admin_token = target.admin_token.as_deref();
+        let password = random::generate_secret(16);
+        let creation_token = OnceLock::new();
         Provisioner { http, nodes, prefix, password, admin_token, creation_token }
     }
 
@@ -162,8 +164,8 @@ impl<'a> Provisioner<'a> {
         };
         let response = match self.creation_token.get() {
             Some(token) => {
-                let (path, body) =
-                    (format!("/v1/admin/users/{user}/sessions"), json!({ "deviceName": "bench" }));
+                let path = format!("/v1/admin/users/{user}/sessions");
+                let body = json!({ "deviceName": "bench" });
                 self.call(Method::POST, node, &path, Some(token), &body).await?
             }
             None => self.call(Method::POST, node, "/v1/sessions", None, &body).await?,
@@ -191,7 +193,8 @@ impl<'a> Provisioner<'a> {
     /// Logs out all sessions. Errors are ignored: those sessions expire by themselves.
     pub(super) async fn log_out_all(&self, accounts: &[Account]) {
         let log_out = |account: &Account| {
-            let (node, token) = (account.node, account.token.clone());
+            let node = account.node;
+            let token = account.token.clone();
             async move {
                 let path = "/v1/sessions/current";
                 let _ = self.http.request(Method::DELETE, node, path, Some(&token), None).await;

@@ -51,7 +51,8 @@ mod tests {
     #[test]
     fn last_arrival_of_each_message_is_reported_once() {
         let mut arrivals = ArrivalTracker::new(3);
-        let (one, other) = (Instant::now(), Instant::now() + Duration::from_millis(1));
+        let one = Instant::now();
+        let other = Instant::now() + Duration::from_millis(1);
         let is_last: Vec<bool> =
             [one, other, one, one, other, other].map(|at| arrivals.record(at)).into();
         assert_eq!(is_last, [false, false, false, true, false, true]);

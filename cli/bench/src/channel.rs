@@ -106,8 +106,10 @@ async fn measure(
     // Dropping the tasks closes their connections.
     let _readers = connect_members(target, members, &arrivals).await?;
     eprintln!("sending {} posts", args.posts);
-    let (mut median_member, mut last_member) = (LatencyHistogram::new(), LatencyHistogram::new());
-    let (clock, token) = (RunClock::new(), Some(owner.token.as_str()));
+    let mut median_member = LatencyHistogram::new();
+    let mut last_member = LatencyHistogram::new();
+    let clock = RunClock::new();
+    let token = Some(owner.token.as_str());
     for number in 1..=u64::from(args.posts) {
         sleep(args.pause).await;
         let sent_at = Instant::now();
@@ -152,7 +154,8 @@ async fn connect_members(
     let mut dials = futures::stream::iter(dials).buffer_unordered(DIAL_CONCURRENCY);
     let mut readers = JoinSet::new();
     while let Some(conn) = dials.next().await {
-        let (mut conn, arrivals) = (conn?, Arc::clone(arrivals));
+        let mut conn = conn?;
+        let arrivals = Arc::clone(arrivals);
         readers.spawn(async move {
             let failure = read_posts(&mut conn, &arrivals).await;
             arrivals.fail(failure);
@@ -254,7 +257,8 @@ impl PostArrivals {
         self.check()?;
         let mut times = std::mem::take(&mut self.state().times);
         if times.len() != self.members {
-            let (arrived, members) = (times.len(), self.members);
+            let arrived = times.len();
+            let members = self.members;
             let reason =
                 format!("a post reached {arrived} of {members} members in {POST_TIMEOUT:?}");
             return Err(Failure::new(Exit::VerificationFailed, reason));
@@ -311,7 +315,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn post_that_misses_a_member_fails_the_run() {
-        let (arrivals, now) = (PostArrivals::new(2), Instant::now());
+        let arrivals = PostArrivals::new(2);
+        let now = Instant::now();
         let later = now + Duration::from_millis(5);
         arrivals.record(later);
         arrivals.record(now);

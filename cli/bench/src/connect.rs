@@ -115,7 +115,8 @@ async fn measure(
 
 /// Returns the node's resident memory in bytes, once it has stopped falling.
 pub(super) async fn settled_memory(operations: &Address) -> Result<f64, Failure> {
-    let (mut lowest, mut stable_samples) = (f64::INFINITY, 0);
+    let mut lowest = f64::INFINITY;
+    let mut stable_samples = 0;
     for _ in 0..SETTLE_SAMPLES_MAX {
         let bytes = resident_memory(operations).await?;
         stable_samples = if bytes < lowest { 0 } else { stable_samples + 1 };

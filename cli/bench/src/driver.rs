@@ -212,7 +212,8 @@ impl ConnectionDriver {
     pub(super) async fn run(mut self) {
         let end = sleep_until(self.window.end);
         tokio::pin!(end);
-        let (mut ticks, mut draining) = (self.slot.ticks.take(), false);
+        let mut ticks = self.slot.ticks.take();
+        let mut draining = false;
         self.fill_pipeline();
         loop {
             if !self.out.is_empty() && self.conn.writer.send(&mut self.out).await.is_err() {
@@ -411,7 +412,8 @@ impl ConnectionDriver {
     /// Resends all unacknowledged messages, oldest first, with their original order numbers.
     fn resend_unacked(&mut self) {
         self.retry_at = None;
-        let (clock, size) = (self.state.clock, self.state.size);
+        let clock = self.state.clock;
+        let size = self.state.size;
         self.out.extend(self.unacked.values().map(|pending| pending.encode(clock, size)));
     }
 
@@ -473,7 +475,8 @@ mod tests {
         let config = client::Config::new(vec![node], ca.certificate_pem().into());
         let account = Account { user: "alice".to_owned(), token: String::new(), node };
         let targets = vec![send::To::Receiver("bob".to_owned())];
-        let (slot, state) = (ClientSlot { account, targets, ticks }, WorkerState::new(&config));
+        let slot = ClientSlot { account, targets, ticks };
+        let state = WorkerState::new(&config);
         let (conn, server) = memory_connection();
         let window = MeasurementWindow::starting_in(Duration::ZERO, Duration::from_secs(3600));
         (ConnectionDriver::new(Rc::new(state), slot, conn, window), server)

@@ -131,7 +131,8 @@ async fn fill_group(
 ) -> Result<(), Failure> {
     let mut conn =
         driver::connect(state, account, account.node).await.map_err(Failure::unavailable)?;
-    let (mut sent_count, mut stored) = (0u32, 0u32);
+    let mut sent_count = 0u32;
+    let mut stored = 0u32;
     let mut out = VecDeque::new();
     while stored < count {
         while sent_count < count && ((sent_count - stored) as usize) < FILL_IN_FLIGHT_MAX {
@@ -168,7 +169,9 @@ struct HistoryWorkload {
 
 impl HistoryWorkload {
     fn worker_state(&self) -> WorkerState {
-        let (page_size, pages, consistency) = (self.page_size, self.pages, self.consistency);
+        let page_size = self.page_size;
+        let pages = self.pages;
+        let consistency = self.consistency;
         let pages = Some(driver::HistoryParams { page_size, pages, consistency });
         WorkerState { size: TEXT_BYTES, pages, ..WorkerState::new(&self.config) }
     }

@@ -45,7 +45,8 @@ impl SearchProbe {
             SearchStats { found: LatencyHistogram::new(), unfinished: Duration::ZERO, errors: 0 };
         sleep_until(window.start).await;
         for (number, node) in self.nodes.iter().cycle().enumerate() {
-            let (started, word) = (Instant::now(), format!("probe{number}x"));
+            let started = Instant::now();
+            let word = format!("probe{number}x");
             if started >= window.end {
                 break;
             }
@@ -88,7 +89,8 @@ impl SearchProbe {
     }
 
     async fn search(&self, node: SocketAddr, word: &str) -> Option<SearchPage> {
-        let (path, token) = (format!("/v1/search?q={word}"), self.receiver.token.as_str());
+        let path = format!("/v1/search?q={word}");
+        let token = self.receiver.token.as_str();
         let response = self.http.request(Method::GET, node, &path, Some(token), None).await.ok()?;
         proto::json::from_slice(&response.body).ok()
     }

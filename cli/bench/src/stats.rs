@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn quantiles_are_in_milliseconds_and_histograms_merge() {
-        let (mut a, mut b) = (LatencyHistogram::new(), LatencyHistogram::new());
+        let mut a = LatencyHistogram::new();
+        let mut b = LatencyHistogram::new();
         for n in 1..=500 {
             a.record(Duration::from_micros(n * 10));
             b.record(Duration::from_micros(5000 + n * 10));

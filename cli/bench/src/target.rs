@@ -95,7 +95,8 @@ async fn remove_unreachable(config: &mut client::Config) -> BTreeSet<Address> {
     let nodes = std::mem::take(&mut config.nodes);
     let connect = |node: &SocketAddr| timeout(REQUEST_TIMEOUT, TcpStream::connect(*node));
     let attempt = join_all(nodes.iter().map(connect)).await;
-    let (mut reachable, mut unreachable) = (BTreeSet::new(), BTreeSet::new());
+    let mut reachable = BTreeSet::new();
+    let mut unreachable = BTreeSet::new();
     for (node, attempt) in nodes.into_iter().zip(attempt) {
         let address = match config.host_names.get(&node) {
             Some(host) => Address::Name(host.clone(), node.port()),

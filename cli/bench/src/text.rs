@@ -38,7 +38,8 @@ pub(super) fn prepare() {
 
 /// Appends words until `text` has `size` bytes. The same seed gives the same words.
 pub(super) fn fill(text: &mut String, size: usize, seed: u64) {
-    let (words, mut rng) = (&*VOCABULARY, seeded_rng(seed, 0));
+    let words = &*VOCABULARY;
+    let mut rng = seeded_rng(seed, 0);
     let log_range = (1.0 + words.len() as f32 / RANK_OFFSET).ln();
     while text.len() < size {
         let random: u32 = rng.random();

@@ -53,7 +53,8 @@ impl Topology {
                     direct: false,
                 }
             } else {
-                let (from, round) = (k % clients, k / clients);
+                let from = k % clients;
+                let round = k / clients;
                 let is_online = connect_all || k % SAMPLE_ONE_IN == 0;
                 let next = (from + 1 + round % (users - 1)) % users;
                 let to = if is_online { next } else { users + k / CONVERSATIONS_PER_OFFLINE_USER };

@@ -28,10 +28,12 @@ impl Usage {
     pub(super) async fn observe(target: &TargetCluster, window: MeasurementWindow) -> Usage {
         sleep_until(window.start).await;
         eprintln!("measurement started");
-        let (client_before, before) = (own_cpu_seconds(), scrape_all(target).await);
+        let client_before = own_cpu_seconds();
+        let before = scrape_all(target).await;
         sleep_until(window.end).await;
         eprintln!("measurement ended");
-        let (client_after, after) = (own_cpu_seconds(), scrape_all(target).await);
+        let client_after = own_cpu_seconds();
+        let after = scrape_all(target).await;
         let increase = |before: Option<f64>, after: Option<f64>| Some(after? - before?);
         let backlog = if target.operations.is_empty() {
             Backlog::of(&scrape_as_operator(target).await.unwrap_or_default())
@@ -99,7 +101,8 @@ fn own_cpu_seconds() -> Option<f64> {
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let (user, system): (f64, f64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let user: f64 = fields.next()?.parse().ok()?;
+    let system: f64 = fields.next()?.parse().ok()?;
     Some((user + system) / TICKS_PER_SECOND)
 }
 

@@ -54,7 +54,8 @@ impl<T: Send + 'static> WorkerPool<T> {
         let (ready_tx, ready) = mpsc::channel();
         let mut threads = Vec::new();
         for (workload, slots) in parts {
-            let (start_rx, ready) = (start_rx.clone(), ready_tx.clone());
+            let start_rx = start_rx.clone();
+            let ready = ready_tx.clone();
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
@@ -108,7 +109,8 @@ async fn run_worker<W: Workload>(
     let state = Rc::new(workload.create_state());
     let dialled: Result<Vec<_>, ConnectError> = futures::stream::iter(slots)
         .map(|slot| {
-            let (state, start_rx) = (state.clone(), start_rx.clone());
+            let state = state.clone();
+            let start_rx = start_rx.clone();
             async move {
                 let mut conn = driver::connect(&state, &slot.account, slot.account.node).await?;
                 Ok(tokio::task::spawn_local(async move {
@@ -163,8 +165,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connection_is_read_while_waiting_for_start() {
-        let ((mut node, mut conn), (start_tx, start_rx)) =
-            (transport::memory_connection(), watch::channel(None));
+        let (mut node, mut conn) = transport::memory_connection();
+        let (start_tx, start_rx) = watch::channel(None);
         let dials = async {
             node.writer.send(&mut ["early".into()].into()).await.expect("the connection is open");
             tokio::time::sleep(Duration::from_secs(9)).await;

@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn quantile_covers_only_observations_between_scrapes() {
-        let (before, after) = (scrape(0, 10, 10), scrape(0, 10, 20));
+        let before = scrape(0, 10, 10);
+        let after = scrape(0, 10, 20);
         assert_eq!(after.quantile(&before, "h", 0.99), Some(0.1), "all new observations are slow");
         assert_eq!(after.quantile(&Scrape::default(), "h", 0.5), Some(0.01));
         assert_eq!(after.quantile(&after, "h", 0.99), None);

@@ -184,7 +184,8 @@ mod tests {
     #[test]
     fn unanswered_send_may_be_stored_once_in_a_later_round() {
         let mut log = BotLog::new(vec![vec![0, 1]], 2);
-        let (first, lost) = (log.record_send(0, 0), log.record_send(0, 0));
+        let first = log.record_send(0, 0);
+        let lost = log.record_send(0, 0);
         log.record_outcome(first, SendOutcome::Acked { seq: 1 });
         log.record_outcome(lost, SendOutcome::Unknown);
         assert_eq!(log.in_flight(), 0, "a timed-out send is not in flight");

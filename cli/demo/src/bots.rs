@@ -186,7 +186,8 @@ impl SharedBotState {
         if displaying_bot != Some(&bot) {
             return;
         }
-        let (now, mut last_shown) = (self.clock.now(), self.last_shown.lock());
+        let now = self.clock.now();
+        let mut last_shown = self.last_shown.lock();
         if tag.is_none() || now >= *last_shown + DISPLAY_INTERVAL {
             *last_shown = now;
             dashboard

@@ -125,8 +125,10 @@ impl DemoCluster {
             };
             let groups = status.shards.iter().map(|shard| shard.group);
             let local: Vec<u32> = groups.filter(|group| *group != 0).collect();
-            let (count, total) = (local.len(), local.len() + status.remote_shards.len());
-            let (id, local) = (node.id, join_ids(&local));
+            let count = local.len();
+            let total = local.len() + status.remote_shards.len();
+            let id = node.id;
+            let local = join_ids(&local);
             self.log(format!("node {id} holds {count} of {total} shards: {local}"));
         }
     }
@@ -309,7 +311,8 @@ impl DemoCluster {
         let row = &mut dashboard.nodes[index];
         row.shards_led = status.as_ref().map_or(0, NodeStatus::led_group_count);
         if let Some(status) = &status {
-            (row.shards, row.remote_shards) = (status.shards.len(), status.remote_shards.len());
+            row.shards = status.shards.len();
+            row.remote_shards = status.remote_shards.len();
         }
         row.connections = status.as_ref().map_or(0, |status| status.connections);
         drop(dashboard);

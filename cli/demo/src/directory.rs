@@ -200,7 +200,8 @@ impl DemoDir {
 
     /// Loads the CA, creating it on the first run.
     fn load_or_create_ca(&self) -> Result<CertificateAuthority, Failure> {
-        let (certificate, key) = (self.ca_file(), self.path.join("ca.key"));
+        let certificate = self.ca_file();
+        let key = self.path.join("ca.key");
         let io_failure = |e: io::Error| {
             Failure::new(Exit::NotAllowed, format!("{}: {e}", certificate.display()))
         };
@@ -227,7 +228,8 @@ fn remove_temp_dir(path: &Path) {
 /// Fails if the disk is so full that the nodes would reject all messages.
 fn check_free_space(path: &Path, space: Option<DiskSpace>) -> Result<(), Failure> {
     let Some(space) = space.filter(|space| space.is_low()) else { return Ok(()) };
-    let (free, total) = (space.free_bytes >> 20, space.total_bytes >> 20);
+    let free = space.free_bytes >> 20;
+    let total = space.total_bytes >> 20;
     let message = format!(
         "only {free} of {total} MiB are free on the disk of {}, too little for the nodes to \
          accept messages: free some space, or use --data to choose a directory on another disk",
@@ -443,7 +445,8 @@ mod tests {
     #[test]
     fn shard_count_is_fixed_by_the_first_run() {
         let parent = tempfile::tempdir().expect("a temporary directory");
-        let (data, base) = (parent.path().join("demo"), PORT_BASE + 120);
+        let data = parent.path().join("demo");
+        let base = PORT_BASE + 120;
         let configured_shards = |dir: &DemoDir| {
             let file = dir.layouts[2].dir.join("node.toml");
             node::config::Config::load(&file)
@@ -466,7 +469,8 @@ mod tests {
     #[test]
     fn six_nodes_have_three_replicas_and_their_number_is_fixed_by_the_first_run() {
         let parent = tempfile::tempdir().expect("a temporary directory");
-        let (data, base) = (parent.path().join("demo"), PORT_BASE + 240);
+        let data = parent.path().join("demo");
+        let base = PORT_BASE + 240;
         let dir = DemoDir::open(Some(&data), base, 6, None, true).expect("a new directory");
         let config = node::config::Config::load(&dir.layouts[5].dir.join("node.toml"));
         let cluster = config.expect("a valid configuration file").cluster;

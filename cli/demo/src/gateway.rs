@@ -151,7 +151,8 @@ async fn serve(
 
 /// Reads the request line and the headers, including the empty line after them.
 async fn read_head(browser: &mut BufReader<TcpStream>) -> io::Result<String> {
-    let (mut head, mut limited) = (String::new(), browser.take(HEAD_BYTES_MAX));
+    let mut head = String::new();
+    let mut limited = browser.take(HEAD_BYTES_MAX);
     while !head.ends_with("\r\n\r\n") {
         if limited.read_line(&mut head).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

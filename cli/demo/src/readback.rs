@@ -147,7 +147,8 @@ impl HistoryRead<'_> {
             match self.read_rows(base).await {
                 Ok(rows) => return Ok(rows),
                 Err(reason) if Instant::now() >= deadline => {
-                    let (node, conversation) = (self.node, self.conversation.to_owned());
+                    let node = self.node;
+                    let conversation = self.conversation.to_owned();
                     return Err(ReadError { node, conversation, reason });
                 }
                 Err(_) => sleep(RETRY_DELAY).await,

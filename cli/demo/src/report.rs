@@ -91,8 +91,8 @@ impl FinalReport<'_> {
             ),
         ];
         if let Some(longest_stall) = longest_stall {
-            let (faults, longest_stall) =
-                (pluralize(dashboard.faults.len(), "fault"), longest_stall.as_millis());
+            let faults = pluralize(dashboard.faults.len(), "fault");
+            let longest_stall = longest_stall.as_millis();
             lines.push(format!(" {faults}; longest send stall: {longest_stall} ms"));
         }
         lines.push(format!(

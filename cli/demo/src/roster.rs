@@ -71,7 +71,8 @@ impl Roster {
         let mut conversations = Vec::new();
         for a in 0..users.len() {
             let b = (a + 1) % users.len();
-            let (low, high) = (users[a].clone(), users[b].clone());
+            let low = users[a].clone();
+            let high = users[b].clone();
             conversations.push(BotConversation {
                 name: format!("{} & {}", BOT_NAMES[a], BOT_NAMES[b]),
                 members: vec![a, b],
@@ -185,7 +186,8 @@ mod tests {
 
     #[test]
     fn tag_that_a_human_copied_is_ignored() {
-        let (roster, text) = (Roster::new(1), "hello #6.0.1");
+        let roster = Roster::new(1);
+        let text = "hello #6.0.1";
         assert!(roster.parse_message("ada", text).0.is_some());
         assert_eq!(roster.parse_message("alice", text).0, None);
     }
@@ -206,7 +208,8 @@ mod tests {
 
     #[test]
     fn each_run_has_its_own_conversations_found_by_id() {
-        let (first, second) = (Roster::new(1), Roster::new(2));
+        let first = Roster::new(1);
+        let second = Roster::new(2);
         for (chat, conversation) in first.conversations.iter().enumerate() {
             assert_eq!(first.find_conversation(conversation.id.as_bytes()), Some(chat));
             assert_eq!(second.find_conversation(conversation.id.as_bytes()), None);

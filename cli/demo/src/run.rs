@@ -124,7 +124,8 @@ impl DemoRun<'_> {
     /// is restarted, so a node that is killed externally stays down.
     fn spawn_monitor(&self, tasks: &mut JoinSet<()>) {
         let (exit_tx, mut exit_rx) = mpsc::channel::<usize>(16);
-        let (cluster, dashboard) = (self.cluster.clone(), self.dashboard.clone());
+        let cluster = self.cluster.clone();
+        let dashboard = self.dashboard.clone();
         tasks.spawn(async move {
             let on_exit = |index, status: std::process::ExitStatus| {
                 dashboard.lock().crashes += usize::from(is_crash(status));
@@ -136,8 +137,9 @@ impl DemoRun<'_> {
         if self.args.no_chaos {
             return;
         }
-        let (cluster, dashboard, clock) =
-            (self.cluster.clone(), self.dashboard.clone(), self.clock.clone());
+        let cluster = self.cluster.clone();
+        let dashboard = self.dashboard.clone();
+        let clock = self.clock.clone();
         tasks.spawn(async move {
             while let Some(index) = exit_rx.recv().await {
                 if let Err(failure) = cluster.restart(index).await {
@@ -253,7 +255,8 @@ impl DemoRun<'_> {
 
     /// Writes an API key with all scopes to the demo's directory, unless an earlier run did.
     async fn write_api_key(&self, context: &Context) -> Result<(), Failure> {
-        let (name, file) = ("demo", self.dir.api_key_file());
+        let name = "demo";
+        let file = self.dir.api_key_file();
         let token = self.dir.state.operator.clone();
         let admin = AdminClient::new(&context.client_config()?, Some(token))?;
         if admin.api_keys().await?.keys.iter().any(|key| key.name == name) {
@@ -271,7 +274,8 @@ impl DemoRun<'_> {
         let chat_commands = self.write_contexts(humans).await;
         let mut instructions = Vec::new();
         if let Some(node) = self.cluster.layouts().next() {
-            let (ca, users) = (self.dir.ca_file(), &self.dir.state.people);
+            let ca = self.dir.ca_file();
+            let users = &self.dir.state.people;
             let user =
                 |(name, password): &(String, String)| format!("user {name} password {password}");
             for page in gateway::pages(&self.dir.state) {
@@ -292,7 +296,8 @@ impl DemoRun<'_> {
             }));
         }
         let ready_after = self.started.elapsed();
-        let (nodes, ms) = (self.cluster.len(), ready_after.as_millis());
+        let nodes = self.cluster.len();
+        let ms = ready_after.as_millis();
         self.log(format_args!("{nodes} nodes are ready after {ms} ms; Ctrl-C ends the demo"));
         let settings = self.dir.non_default_settings().join(", ");
         instructions.push(format!("production defaults, except: {settings}"));
@@ -323,9 +328,11 @@ impl DemoRun<'_> {
         if let Err(failure) = self.write_api_key(&context).await {
             self.log(format_args!("cannot create the demo's API key: {failure}"));
         }
-        let (mut lines, program) = (Vec::new(), program_path());
+        let mut lines = Vec::new();
+        let program = program_path();
         for ((name, session), other) in CONTEXTS.iter().zip(humans).zip(humans.iter().rev()) {
-            let (user, other) = (&session.user, &other.user);
+            let user = &session.user;
+            let other = &other.user;
             context.session = self.dir.session_file(user);
             let line = format!("{user}'s terminal: {program} chat {other} --ctx {name}");
             match context::save(name, &context, Some(session)) {
@@ -379,8 +386,8 @@ impl DemoRun<'_> {
             return Ok(());
         }
         // A node that has just stopped leaves its shards without a leader for a moment.
-        let (deadline, mut live_nodes) =
-            (Instant::now() + ELECTION_TIMEOUT, self.live_nodes().await);
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        let mut live_nodes = self.live_nodes().await;
         while live_nodes.len() * 2 <= self.cluster.len() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             live_nodes = self.live_nodes().await;
@@ -440,7 +447,9 @@ impl DemoRun<'_> {
         live_nodes: &[(u64, SocketAddr)],
     ) -> Result<Vec<ReplicaHistory>, Failure> {
         let base = fleet.shared.log.lock().base().to_vec();
-        let (http, roster, readers) = (&fleet.http, &fleet.shared.roster, &fleet.readers);
+        let http = &fleet.http;
+        let roster = &fleet.shared.roster;
+        let readers = &fleet.readers;
         let mut histories = Vec::new();
         for result in readback::read_all(http, roster, readers, live_nodes, &base).await {
             match result {

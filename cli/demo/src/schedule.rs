@@ -114,8 +114,8 @@ mod tests {
     fn shortest_run_fits_a_kill_and_thirty_seconds_fit_both_kinds() {
         for seed in 0..200 {
             let faults = |total: u64| {
-                let (mut schedule, mut remaining) =
-                    (FaultSchedule::new(seed), Duration::from_secs(total));
+                let mut schedule = FaultSchedule::new(seed);
+                let mut remaining = Duration::from_secs(total);
                 let mut kinds = Vec::new();
                 while let Some(fault) = schedule.next_fault(3).fit_within(remaining) {
                     kinds.push(fault.kind);

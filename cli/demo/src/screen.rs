@@ -96,7 +96,8 @@ async fn run_live(
     output_closed: CancellationToken,
 ) {
     // The number of dashboard lines last drawn, and of permanent rows printed above them.
-    let (mut drawn, mut above) = (0, 0);
+    let mut drawn = 0;
+    let mut above = 0;
     loop {
         let is_last = stop.is_cancelled();
         let (width, height) = style::size();

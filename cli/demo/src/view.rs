@@ -87,7 +87,8 @@ fn node_line(node: &NodeRow) -> Vec<Span> {
         (TextStyle::Faint, format!("{:<17}", node.address)),
     ];
     if matches!(node.state, NodeState::Serving | NodeState::Partitioned) {
-        let (led, all) = (node.shards_led.min(40), node.shards.min(40));
+        let led = node.shards_led.min(40);
+        let all = node.shards.min(40);
         spans.push((TextStyle::Accent, "■".repeat(led)));
         spans.push((TextStyle::Faint, "·".repeat(all.saturating_sub(led))));
         spans.push((TextStyle::Plain, format!("  leads {:>2}", node.shards_led)));
@@ -252,7 +253,8 @@ mod tests {
     #[test]
     fn only_a_node_that_lacks_shards_shows_how_many_it_holds() {
         let mut board = board();
-        (board.nodes[0].shards, board.nodes[0].remote_shards) = (9, 8);
+        board.nodes[0].shards = 9;
+        board.nodes[0].remote_shards = 8;
         let drawn = render(&board, Duration::ZERO, (100, 40), Painter(false)).join("\n");
         assert!(drawn.contains("holds  8 of 16") && drawn.matches("holds").count() == 1, "{drawn}");
     }

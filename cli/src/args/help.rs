@@ -33,7 +33,8 @@ pub(crate) fn parse() -> Cli {
 /// Returns the definition of the whole command line, with command groups and examples.
 pub(crate) fn command_with_help() -> Command {
     let root = Cli::command().mut_subcommands(|command| add_examples(command, "synod"));
-    let (groups, options) = (format_groups(&root), format_heading("Options"));
+    let groups = format_groups(&root);
+    let options = format_heading("Options");
     let examples = format_examples(&OVERVIEW_EXAMPLES.iter().collect::<Vec<_>>());
     root.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\

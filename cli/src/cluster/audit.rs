@@ -18,7 +18,8 @@ pub(crate) async fn run(args: AuditCommand) -> CommandResult {
     let AuditCommand::Ls { admin, actor, since, until, limit, after } = args;
     let cluster = admin_client(&admin)?;
     let mut query = AuditQuery { actor, since_ms: since, until_ms: until, after, limit: None };
-    let (mut records, mut remaining) = (Vec::new(), limit);
+    let mut records = Vec::new();
+    let mut remaining = limit;
     loop {
         query.limit = Some(remaining.min(PAGE_RECORDS_MAX));
         let page = cluster.audit_log(&query).await?;

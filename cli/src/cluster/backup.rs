@@ -221,7 +221,8 @@ type NodeListing = (Address, Result<NodeBackups, Failure>);
 async fn list_from_nodes(
     args: &OperationsArgs,
 ) -> Result<(Vec<Listing>, Vec<(Address, Failure)>), Failure> {
-    let (mut listings, mut failures) = (Vec::new(), Vec::new());
+    let mut listings = Vec::new();
+    let mut failures = Vec::new();
     for (address, response) in query_all_nodes(args).await? {
         match response {
             Ok(listing) => listings.push(Listing::Node(listing)),
@@ -258,7 +259,8 @@ async fn query_all_nodes(args: &OperationsArgs) -> Result<Vec<NodeListing>, Fail
 
 fn print_backups(backups: &[BackupEntry]) {
     let megabytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1e6);
-    let (mut rows, mut warnings) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut warnings = Vec::new();
     for backup in backups {
         let backup = match backup {
             BackupEntry::Readable(summary) => summary,
@@ -267,8 +269,10 @@ fn print_backups(backups: &[BackupEntry]) {
                 continue;
             }
         };
-        let (size, new) = (megabytes(backup.bytes), megabytes(backup.new_bytes));
-        let (id, damaged) = (&backup.id, backup.assets_damaged);
+        let size = megabytes(backup.bytes);
+        let new = megabytes(backup.new_bytes);
+        let id = &backup.id;
+        let damaged = backup.assets_damaged;
         rows.push(row![id, backup.started_at, backup.rows, size, new, backup.cluster]);
         if damaged > 0 {
             warnings.push(format!(

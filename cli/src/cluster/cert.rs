@@ -224,10 +224,8 @@ mod tests {
             rotation: step.map(|step| CaRotationProgress { step, waits_for: Vec::new() }),
             ..Default::default()
         };
-        let (distributing, issuing) = (
-            response(4, Some(CaRotationStep::Distributing)),
-            response(5, Some(CaRotationStep::Issuing)),
-        );
+        let distributing = response(4, Some(CaRotationStep::Distributing));
+        let issuing = response(5, Some(CaRotationStep::Issuing));
         for before in [response(4, None), distributing.clone(), issuing.clone()] {
             for now in [response(4, None), distributing.clone(), issuing.clone()] {
                 assert!(pending_ca_rotation(&before, &now).is_some(), "{before:?} {now:?}");
@@ -245,7 +243,8 @@ mod tests {
             nodes: vec![entry(1, 7, false), entry(2, issued_at, is_requested)],
             ..Default::default()
         };
-        let (before, requested) = (response(8, false), [2]);
+        let before = response(8, false);
+        let requested = [2];
         for now in [response(8, false), response(8, true)] {
             let pending = pending_renewals(&before, &requested, &now);
             assert_eq!(pending.as_deref(), Some("waiting for node 2"), "{now:?}");

@@ -49,13 +49,15 @@ fn incompleteness_warnings(response: &DeadLetterList) -> Vec<String> {
 async fn retry_or_discard(args: DeadLetterSelector, retry: bool) -> CommandResult {
     let DeadLetterSelector { admin, ids, all: select_all } = args;
     let cluster = admin_client(&admin)?;
-    let (mut ids, mut warnings) = (ids, Vec::new());
+    let mut ids = ids;
+    let mut warnings = Vec::new();
     if select_all {
         let response = cluster.dead_letters().await?;
         ids = response.letters.iter().map(|letter| letter.id.clone()).collect();
         warnings = incompleteness_warnings(&response);
     }
-    let (mut done, mut failed) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut failed = Vec::new();
     for id in ids {
         let result = match retry {
             true => cluster.retry_dead_letter(&id).await,

@@ -62,9 +62,10 @@ pub(crate) async fn run(ImportArgs { file, admin }: ImportArgs) -> CommandResult
     }
     drop(progress);
     print_response(&admin, &Summary { counts }, |Summary { counts }| {
-        let (users, groups) = (counted(counts.users, "user"), counted(counts.groups, "group"));
-        let (messages, skipped) =
-            (counted(counts.messages, "message"), counted(counts.skipped, "line"));
+        let users = counted(counts.users, "user");
+        let groups = counted(counts.groups, "group");
+        let messages = counted(counts.messages, "message");
+        let skipped = counted(counts.skipped, "line");
         outln!(
             "imported {users}, {groups} and {messages}; skipped {skipped} that the cluster already had"
         );
@@ -73,7 +74,8 @@ pub(crate) async fn run(ImportArgs { file, admin }: ImportArgs) -> CommandResult
 
 /// Returns the next lines and their number. A line that is too long is cut, and will be refused.
 fn read_part(input: &mut impl BufRead) -> io::Result<(Bytes, u64)> {
-    let (mut part, mut lines) = (Vec::new(), 0);
+    let mut part = Vec::new();
+    let mut lines = 0;
     while lines < PART_LINES_MAX
         && part.len() < PART_BYTES_MAX
         && input.by_ref().take(REQUEST_BODY_BYTES_MAX as u64 + 1).read_until(b'\n', &mut part)? > 0
@@ -98,7 +100,8 @@ async fn send(cluster: &AdminClient, part: &Bytes) -> Result<ImportCounts, RestE
 fn explain(error: RestError, lines_before: u64) -> Failure {
     match error {
         RestError::Refused { problem, .. } if problem.code == "invalid_line" => {
-            let (line, detail) = (lines_before + problem.expected, problem.detail);
+            let line = lines_before + problem.expected;
+            let detail = problem.detail;
             let advice = "The lines before it are stored. Correct it, and run the command again";
             Failure::new(Exit::Rejected, format!("line {line}: {detail}. {advice}"))
         }
@@ -124,7 +127,8 @@ struct Progress {
 
 impl Progress {
     fn advance(&mut self, bytes: u64, lines: u64) {
-        (self.bytes, self.lines) = (self.bytes + bytes, self.lines + lines);
+        self.bytes += bytes;
+        self.lines += lines;
         if !io::stderr().is_terminal() {
             return;
         }

@@ -128,7 +128,8 @@ pub(crate) async fn split_shard(args: SplitShardArgs) -> CommandResult {
         };
         outln!("shard {shard} {verb} split into:");
         for part in &split.after {
-            let ((first, last), voters) = (inclusive_slots(part), join_ids(&part.voters));
+            let (first, last) = inclusive_slots(part);
+            let voters = join_ids(&part.voters);
             outln!("  shard {}: slots {first} to {last} on nodes {voters}", part.group);
         }
     })

@@ -223,7 +223,8 @@ impl ClusterStatus {
                 entry.2.push(node.node);
                 let leader = shard.effective_leader();
                 if (shard.term, leader.is_some()) > (entry.0, entry.1.is_some()) {
-                    (entry.0, entry.1) = (shard.term, leader);
+                    entry.0 = shard.term;
+                    entry.1 = leader;
                 }
             }
         }
@@ -232,7 +233,8 @@ impl ClusterStatus {
                 let entry = shards.entry(remote.group).or_default();
                 entry.2.clone_from(&remote.replicas);
                 if (remote.term, remote.leader.is_some()) > (entry.0, entry.1.is_some()) {
-                    (entry.0, entry.1) = (remote.term, remote.leader);
+                    entry.0 = remote.term;
+                    entry.1 = remote.leader;
                 }
             }
         }
@@ -346,7 +348,8 @@ impl ClusterStatus {
                     }
                     false => (Health::Degraded, "requests are slow and may time out"),
                 };
-            let (id, ms) = (node.node, slowest.as_millis());
+            let id = node.node;
+            let ms = slowest.as_millis();
             let description =
                 format!("the round trip from node {id} to node {peer} is {ms} ms: {effect}");
             let next_step = "check the network and the CPU load of both nodes".to_owned();
@@ -428,7 +431,8 @@ impl ClusterStatus {
         reasons.extend(
             self.service_problems().map(|problem| (problem.description, problem.next_step)),
         );
-        let (leaderless, groups) = (self.leaderless_group_count(), self.shards().len());
+        let leaderless = self.leaderless_group_count();
+        let groups = self.shards().len();
         if leaderless > 0 {
             let description =
                 format!("{leaderless} of {groups} groups have no leader, or it is unreachable");
@@ -498,7 +502,8 @@ pub(crate) async fn run(args: OperationsArgs) -> CommandResult {
 /// Runs `synod health`. The exit code reflects the cluster's health.
 pub(crate) async fn health(args: OperationsArgs) -> CommandResult {
     let cluster = query(&args).await?;
-    let (health, reasons) = (cluster.health(), cluster.reasons());
+    let health = cluster.health();
+    let reasons = cluster.reasons();
     let warnings = Vec::from_iter(cluster.backup_warning());
     if args.admin.json {
         let reasons: Vec<Value> = reasons
@@ -576,14 +581,16 @@ pub(super) fn describe_down_node(node: u64, silent_seconds: Option<u64>) -> Stri
 fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
     let reports =
         |id| cluster.responding().flat_map(|node| &node.nodes).filter(move |node| node.id == id);
-    let (mut rows, mut failed) = (BTreeMap::new(), Vec::new());
+    let mut rows = BTreeMap::new();
+    let mut failed = Vec::new();
     for (address, result) in &cluster.nodes {
         let Ok(node) = result else {
             failed.push(address.to_string());
             continue;
         };
         let state = if reports(node.node).any(|node| node.draining) { "drained" } else { "up" };
-        let (leads, groups) = (node.led_group_count(), node.shards.len());
+        let leads = node.led_group_count();
+        let groups = node.shards.len();
         let mut row = row![node.node, state, leads, groups, node.connections, address];
         row.extend(process_cells(
             Some(&node.version),
@@ -909,9 +916,11 @@ mod tests {
         let mut cluster = three_nodes(peer);
         for other in [1, 2] {
             let seen = &mut status_mut(&mut cluster, other).nodes[2];
-            (seen.alive, seen.blocked) = (false, Some(ConnectionDirection::Outbound));
+            seen.alive = false;
+            seen.blocked = Some(ConnectionDirection::Outbound);
             let seen = &mut status_mut(&mut cluster, 3).nodes[other - 1];
-            (seen.alive, seen.blocked) = (false, Some(ConnectionDirection::Inbound));
+            seen.alive = false;
+            seen.blocked = Some(ConnectionDirection::Inbound);
         }
         let expected = "connections from nodes 1, 2 to the peer port of node 3 (n3:7401) fail, \
                         although those in the other direction work";
@@ -937,7 +946,8 @@ mod tests {
             let mut cluster = three_nodes(|_, _| PeerStatus::default());
             let status = status_mut(&mut cluster, 2);
             status.now_ms = 9_000_000;
-            (status.backups.newest_at_ms, status.backups.every_seconds) = (newest_at_ms, 3600);
+            status.backups.newest_at_ms = newest_at_ms;
+            status.backups.every_seconds = 3600;
             assert_eq!(cluster.health(), Health::Healthy);
             cluster.backup_warning().map(|(description, _)| description)
         };
@@ -990,8 +1000,8 @@ mod tests {
             };
             cluster_of((1..).zip(disks).map(node).collect(), false)
         };
-        let (healthy, slow) =
-            (DiskStatus::default(), DiskStatus { slow: true, ..Default::default() });
+        let healthy = DiskStatus::default();
+        let slow = DiskStatus { slow: true, ..Default::default() };
         let full = DiskStatus { low: true, ..healthy };
         for bad in [slow, full] {
             let cluster = with([healthy, bad, healthy]);

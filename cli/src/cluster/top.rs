@@ -43,7 +43,8 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
     let live = !args.once && !as_json && std::io::stdout().is_terminal();
     // With `--json` and without `--once`, print one object per line until interrupted.
     let run_once = !live && (args.once || !as_json);
-    let (mut before, mut view) = (source.sample().await?, TopScreen::default());
+    let mut before = source.sample().await?;
+    let mut view = TopScreen::default();
     loop {
         sleep_until(before.at + interval).await;
         let after = source.sample().await?;

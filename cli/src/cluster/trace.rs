@@ -84,7 +84,8 @@ fn merge_stages(traces: &[NodeTrace]) -> Vec<TraceRow> {
 fn print_stages(rows: &[TraceRow]) {
     let mut last = rows[0].at_us;
     let lines = rows.iter().map(|row| {
-        let (first, step) = (row.at_us - rows[0].at_us, row.at_us - last);
+        let first = row.at_us - rows[0].at_us;
+        let step = row.at_us - last;
         let node = if row.stage == "proposed" { "-".to_owned() } else { row.node.to_string() };
         last = row.at_us;
         row![node, row.stage, format_millis(first), format_millis(step), row.note]

@@ -21,7 +21,8 @@ pub(crate) async fn run(command: UserCommand) -> CommandResult {
         UserCommand::Create { target, name, password_file } => {
             let (cluster, user) = resolve(&target)?;
             let password = password_file.map(|file| read_password(Some(&file))).transpose()?;
-            let (display_name, password) = (name.map(Some), password.map(Some));
+            let display_name = name.map(Some);
+            let password = password.map(Some);
             let request = PutUserRequest { display_name, password, custom: None };
             print(&target.admin, USER_SCHEMA, &cluster.put_user(&user, &request).await?)
         }

@@ -27,7 +27,8 @@ pub(crate) async fn poll_until_done<T>(
     timeout: Duration,
     mut poll: impl AsyncFnMut() -> Result<(T, Option<String>), Failure>,
 ) -> Result<T, Failure> {
-    let (deadline, mut last_printed) = (Instant::now() + timeout, None);
+    let deadline = Instant::now() + timeout;
+    let mut last_printed = None;
     loop {
         let progress = match poll().await {
             Ok((value, None)) => return Ok(value),
@@ -50,7 +51,8 @@ pub(crate) async fn poll_until_done<T>(
 /// Waits until a node leads no groups and has no clients.
 pub(crate) async fn until_drained(admin: &AdminArgs, node: u64, wait: WaitArgs) -> CommandResult {
     let Some(timeout) = wait.wait else { return Ok(Exit::Ok) };
-    let (cluster, mut nodes) = (admin_client(admin)?, NodeClients::from_args(admin)?);
+    let cluster = admin_client(admin)?;
+    let mut nodes = NodeClients::from_args(admin)?;
     let mut desired = DesiredState { node, state: ClusterNodeState::Draining, was_seen: false };
     let poll = async || -> Result<((), Option<String>), Failure> {
         let info = cluster.node(node).await;
@@ -86,8 +88,9 @@ pub(crate) async fn until_drained_locally(address: &Address, wait: WaitArgs) -> 
     let Some(timeout) = wait.wait else { return Ok(Exit::Ok) };
     let poll = async || -> Result<(String, Option<String>), Failure> {
         let status = operations::fetch_status(address).await.map_err(Failure::unavailable)?;
-        let (node, leads, connections) =
-            (status.node, status.led_group_count(), status.connections);
+        let node = status.node;
+        let leads = status.led_group_count();
+        let connections = status.connections;
         if !status.nodes.iter().any(|other| other.id != node && other.alive) {
             return Ok((
                 format!("node {node} reaches no other node that could take over its clients"),

@@ -249,7 +249,8 @@ fn merge(args: &MergeRecoveryArgs) -> CommandResult {
         (None, BackupSelector { backup: None, to: None, key: None }) => None,
         (None, _) => return Err(Failure::usage("--backup, --to and --key need --from")),
     };
-    let (survivors, accept_loss) = (load_survivors(args)?, args.accept_loss.iter().copied());
+    let survivors = load_survivors(args)?;
+    let accept_loss = args.accept_loss.iter().copied();
     let sources = MergeSources { survivors, backup: source, accept_loss: accept_loss.collect() };
     let merged = node::backup::merge(&sources, &config, target.cluster.as_deref(), target.dry_run);
     let merged = merged.map_err(restore::backup_failure)?;
@@ -274,7 +275,8 @@ fn load_survivors(args: &MergeRecoveryArgs) -> Result<Vec<Config>, Failure> {
             "give one --survivor-key for each --survivor, in the same order",
         ));
     }
-    let (mut configs, mut others) = (Vec::new(), BTreeMap::new());
+    let mut configs = Vec::new();
+    let mut others = BTreeMap::new();
     for (index, file) in args.survivor.iter().enumerate() {
         let key = keys.get(index).map(PathBuf::as_path);
         others.extend(inspect_survivor(file, key)?.peer_client_addresses);

@@ -18,8 +18,10 @@ pub(crate) async fn fetch(args: BackupFetchArgs) -> CommandResult {
     let fetched = fetched.map_err(backup_failure)?;
     match args.json {
         true => {
-            let (files, bytes) = (fetched.files, fetched.bytes);
-            let (schema, dir) = ("synod/backup-fetched/v1", &args.dir);
+            let files = fetched.files;
+            let bytes = fetched.bytes;
+            let schema = "synod/backup-fetched/v1";
+            let dir = &args.dir;
             outln!(
                 "{}",
                 json!({ "schema": schema, "directory": dir, "files": files, "bytes": bytes })
@@ -40,7 +42,8 @@ pub(crate) fn verify(args: &BackupVerifyArgs) -> CommandResult {
     let source = backup_source(&args.dir, &args.selector)?;
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let verified = backup::verify(&source, &scratch).map_err(backup_failure)?;
-    let (contents, manifest) = (&verified.report, &verified.manifest);
+    let contents = &verified.report;
+    let manifest = &verified.manifest;
     let is_valid = contents.problems.is_empty();
     if args.json {
         let output = json!({
@@ -154,7 +157,8 @@ pub(super) fn backup_source(
         })
     });
     let backup = selector.backup.as_deref().map(|id| id.parse().map_err(Failure::usage));
-    let (backup, to_ms) = (backup.transpose()?, to_ms.transpose()?);
+    let backup = backup.transpose()?;
+    let to_ms = to_ms.transpose()?;
     require_directory(dir)?;
     let key = selector.key.clone().unwrap_or_else(|| backup::default_key_path(dir));
     Ok(RestoreSource { dir: dir.to_owned(), key, backup, to_ms })

@@ -56,7 +56,8 @@ pub(crate) fn run(args: &StartArgs) -> CommandResult {
 /// Replaces the default panic hook, which blocks on stderr.
 fn report_panics_to(queue: LogQueue) {
     std::panic::set_hook(Box::new(move |panic| {
-        let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+        let thread = std::thread::current();
+        let backtrace = Backtrace::capture();
         let mut report = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
         if backtrace.status() == BacktraceStatus::Captured {
             report.push_str(&backtrace.to_string());
@@ -89,9 +90,11 @@ fn serve(args: &StartArgs, config: Config, queue: &LogQueue) -> CommandResult {
 /// Runs `synod config check`: validates a node's configuration file.
 pub(crate) fn check_config(path: &Path, as_json: bool) -> CommandResult {
     let config = load_config(path)?;
-    let (cluster, file) = (&config.cluster, path.display());
+    let cluster = &config.cluster;
+    let file = path.display();
     if as_json {
-        let (data, is_static) = (&config.data, config.is_static_cluster());
+        let data = &config.data;
+        let is_static = config.is_static_cluster();
         outln!(
             "{}",
             json!({ "schema": "synod/config-check/v1", "file": path, "data": data, "staticMembership": is_static })
@@ -175,7 +178,8 @@ async fn join_cluster(config: &Config, token: &str) -> Result<(), Failure> {
 }
 
 async fn run_node(args: &StartArgs, config: Config, reload: Arc<ConfigReloader>) -> CommandResult {
-    let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("SYNOD_COMMIT"));
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = env!("SYNOD_COMMIT");
     tracing::info!(version, commit, config = %args.config.display(), "starting synod");
     if let Some(token) = &args.join {
         join_cluster(&config, token).await?;
@@ -220,7 +224,8 @@ async fn reload_on_sighup(reload: Arc<ConfigReloader>) {
         let reload = Arc::clone(&reload);
         match tokio::task::spawn_blocking(move || reload.reload()).await {
             Ok(Ok(ReloadReport { applied, needs_restart })) => {
-                let (applied, needs_restart) = (applied.join(", "), needs_restart.join(", "));
+                let applied = applied.join(", ");
+                let needs_restart = needs_restart.join(", ");
                 tracing::info!(%applied, %needs_restart, "configuration reloaded");
             }
             Ok(Err(error)) => {
@@ -252,8 +257,8 @@ fn node_failure(error: &node::Error) -> Failure {
 /// Waits for SIGTERM or SIGINT.
 async fn wait_for_stop_signal() -> Result<(), Failure> {
     let listen = |kind| signal(kind).map_err(Failure::internal);
-    let (mut terminate, mut interrupt) =
-        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

@@ -67,7 +67,8 @@ pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
 
 /// Opens the local store and starts a client that resumes from it.
 pub(super) fn start_client(profile: &ClientProfile) -> Result<(Client, Inbox), Failure> {
-    let (session, file) = (profile.load_session()?, profile.store_file()?);
+    let session = profile.load_session()?;
+    let file = profile.store_file()?;
     let owner = StoreOwner { user: session.user.clone(), device: session.device };
     let store = open_store(&file, &owner)?;
     // `synod send` may use the same session concurrently.
@@ -126,14 +127,16 @@ fn unsent_messages_failure(file: &Path, unsent: &[OutboxMessage]) -> Failure {
     let problem =
         "messages from an earlier login were never acknowledged, and this login cannot send them";
     let hint = "Resend those that did not arrive, then delete this file";
-    let (count, lines) = (unsent.len(), lines.collect::<String>());
+    let count = unsent.len();
+    let lines = lines.collect::<String>();
     Failure::new(Exit::Rejected, format!("{}: {count} {problem}. {hint}:{lines}", file.display()))
 }
 
 /// Resolves a name to a user or a group, which share one namespace. Checks the local store first,
 /// then asks the cluster, and assumes a user if the cluster does not confirm a group in time.
 async fn resolve_recipient(client: &Client, name: &str) -> Result<Recipient, Failure> {
-    let (user, group) = (parse_user(name)?, parse_group(name)?);
+    let user = parse_user(name)?;
+    let group = parse_group(name)?;
     let stored = client.stored_conversations().await.map_err(|error| request_failure(&error))?;
     let is_known = |id: ConversationId| {
         stored.iter().any(|stored| {

@@ -15,7 +15,8 @@ pub(crate) async fn run(args: LoginArgs) -> CommandResult {
     let password = read_password(args.password_file.as_deref())?;
     let session = client::login(&profile.config, &user, &password, &args.device).await;
     let session = session.map_err(|e| call_failure(&e))?;
-    let (device, file) = (session.device.to_string(), profile.save_session(&session)?);
+    let device = session.device.to_string();
+    let file = profile.save_session(&session)?;
     if args.json {
         let output = json!({
             "schema": "synod/login/v1", "userId": user.as_str(), "deviceId": device, "file": file,

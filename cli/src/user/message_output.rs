@@ -102,7 +102,8 @@ fn format_change(change: &frames::Change, json: bool) -> Option<String> {
     let conversation = conversation.map(|id| id.to_string()).unwrap_or_default();
     let (kind, seq, text) = describe_change(change)?;
     if !json {
-        let (at, by) = (format_time_of_day(change.at_ms), &change.by);
+        let at = format_time_of_day(change.at_ms);
+        let by = &change.by;
         let subject = seq.map_or(conversation.clone(), |seq| format!("{conversation}-{seq}"));
         let text = text.map(|text| format!(": {text}")).unwrap_or_default();
         return Some(sanitize(&format!("{at}  {by} {kind} {subject}{text}")));

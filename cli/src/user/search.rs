@@ -50,7 +50,8 @@ pub(crate) async fn run(args: SearchArgs) -> CommandResult {
         eprintln!("synod: encrypted conversations were not searched: use /search in `synod chat`");
     }
     for message in page.messages.iter().flat_map(|batch| &batch.payload) {
-        let (at, sender) = (&*message.server_timestamp, &*message.sender_id);
+        let at = &*message.server_timestamp;
+        let sender = &*message.sender_id;
         let to = message.group_id.as_deref().or(message.receiver_id.as_deref()).unwrap_or_default();
         outln!("{}", sanitize(&format!("{at}  {sender} → {to}  {}", message.message_text)));
     }

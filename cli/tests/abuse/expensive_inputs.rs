@@ -86,7 +86,8 @@ impl Inputs<'_> {
         };
         let response = timeout(TEST_TIMEOUT, admitted).await.expect(route);
         assert!(self.charged(caller) > before, "{route} is charged to its caller");
-        let (route, bytes) = (route.split('?').next().unwrap_or(route), response.body.len());
+        let route = route.split('?').next().unwrap_or(route);
+        let bytes = response.body.len();
         let limit =
             if route == "GET /v1/admin/events" { FEED_PAGE_BYTES_MAX } else { RESPONSE_BYTES_MAX };
         assert!(bytes <= limit || UNPAGED.contains(&route), "{route}: {bytes} bytes");
@@ -277,7 +278,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         inputs.send(User, "PATCH /v1/messages/{id}", edit).await;
 
         // A direct conversation with a large last message, for the list and for a report.
-        (message["groupId"], message["receiverId"]) = (Value::Null, json!("mallory"));
+        message["groupId"] = Value::Null;
+        message["receiverId"] = json!("mallory");
         message["mentions"] = json!([]);
         let sender = crate::api::as_user(&inputs.target.key, &inputs.members[number]);
         let sent = inputs.target.prepare("POST /v1/messages", &sender, message).await;
@@ -302,7 +304,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         "DELETE /v1/messages/{id}",
     ];
     inputs.call_each(User, &routes).await;
-    let (mut route, mut listed) = (Some("GET /v1/conversations?limit=100".to_owned()), 0);
+    let mut route = Some("GET /v1/conversations?limit=100".to_owned());
+    let mut listed = 0;
     while let Some(next) = route {
         let page = inputs.send_bytes(User, &next, b"").await.json();
         listed += page["conversations"].as_array().map_or(0, Vec::len);
@@ -314,7 +317,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
 
 /// A file is streamed and charged by the chunk, so one of several chunks stands for any size.
 async fn file_routes(inputs: &mut Inputs<'_>) {
-    let (file, message) = (vec![b'x'; 768 << 10], inputs.parameters["id"].clone());
+    let file = vec![b'x'; 768 << 10];
+    let message = inputs.parameters["id"].clone();
     for path in ["/asset/{id}", "/v1.0/asset/{id}"] {
         let asset = inputs.send_bytes(User, "POST /asset", &file).await.json();
         inputs.set("id", asset["assetId"].clone());
@@ -347,7 +351,8 @@ fn next_frame(
 ) -> Option<client_frame::Frame> {
     use client_frame::Frame;
     let conversation: ConversationId = inputs.parameters["conversation"].parse().expect("valid");
-    let (tag, conversation) = (1, Bytes::copy_from_slice(conversation.as_bytes()));
+    let tag = 1;
+    let conversation = Bytes::copy_from_slice(conversation.as_bytes());
     Some(match previous {
         Frame::Hello(_) => Frame::Send(frames::Send {
             to: Some(send::To::Conversation(conversation)),
@@ -361,12 +366,13 @@ fn next_frame(
             ..Default::default()
         }),
         Frame::Send(_) => {
-            let (change_id, op) = (id.to_owned(), Some(change_message::Op::Edit(largest_text())));
+            let change_id = id.to_owned();
+            let op = Some(change_message::Op::Edit(largest_text()));
             Frame::ChangeMessage(frames::ChangeMessage { tag, conversation, seq: 1, change_id, op })
         }
         Frame::ChangeMessage(_) => {
-            let (seq, unreadable) =
-                (LARGE_ITEMS as u64, vec![frames::SeqRange { first: 1, last: 2 }]);
+            let seq = LARGE_ITEMS as u64;
+            let unreadable = vec![frames::SeqRange { first: 1, last: 2 }];
             Frame::Confirm(frames::Confirm { tag, conversation, seq, read: true, unreadable })
         }
         Frame::Confirm(_) => {
@@ -435,7 +441,8 @@ async fn encryption_route(inputs: &mut Inputs<'_>) {
 }
 
 async fn backend_routes(inputs: &mut Inputs<'_>) {
-    let (url, password) = (json!({ "url": "http://127.0.0.1:9/" }), longest_password());
+    let url = json!({ "url": "http://127.0.0.1:9/" });
+    let password = longest_password();
     inputs.send(ApiKey, "PUT /v1/admin/hooks/before-send", url.clone()).await;
     let routes = [
         "GET /v1/admin/hooks/before-send",
@@ -482,7 +489,8 @@ async fn backend_routes(inputs: &mut Inputs<'_>) {
 
 /// What these routes start in the cluster is the operator's decision, so a dry run is enough.
 async fn imported_group_routes(inputs: &mut Inputs<'_>) {
-    let (members, owner) = (inputs.members.clone(), inputs.members[0].clone());
+    let members = inputs.members.clone();
+    let owner = inputs.members[0].clone();
     let group = json!({ "type": "group", "groupId": "old", "name": "", "members": members });
     let message = |id: usize| {
         json!({

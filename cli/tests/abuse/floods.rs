@@ -38,7 +38,8 @@ impl<'a> Bystander<'a> {
     /// Sends a large message and reads it back.
     async fn chat(&mut self) {
         self.rounds += 1;
-        let (id, text) = (self.rounds.to_string(), "x".repeat(40 << 10));
+        let id = self.rounds.to_string();
+        let text = "x".repeat(40 << 10);
         let message = json!({ "receiverId": "bob", "messageId": id, "messageText": text });
         for (request, body) in
             [("POST /v1/messages", message.to_string()), ("GET /v1/conversations", String::new())]
@@ -72,7 +73,8 @@ fn throttled(target: &Target<'_>, reason: &str) -> f64 {
 #[test]
 fn account_that_floods_is_slowed_and_others_are_served() {
     with_target(async |target| {
-        let (mut bystander, mallory) = (Bystander::new(target).await, target.user("mallory").await);
+        let mut bystander = Bystander::new(target).await;
+        let mallory = target.user("mallory").await;
         let victim = target.user("victim").await;
         large_pages_are_cut_and_paced(&mut bystander, &mallory, &victim).await;
         for kind in [TransportKind::Quic, TransportKind::WebSocket] {
@@ -150,11 +152,12 @@ async fn typing_is_limited(target: &Target<'_>, kind: TransportKind) {
     let mut attacker = target.connect(kind, &tokens[0]).await;
     let conversation = ConversationId::direct(&user(&typist), &user(&reader));
     let typing = |number: usize| {
-        let (conversation, on) =
-            (Bytes::copy_from_slice(conversation.as_bytes()), number.is_multiple_of(2));
+        let conversation = Bytes::copy_from_slice(conversation.as_bytes());
+        let on = number.is_multiple_of(2);
         client_frame::Frame::Typing(Typing { conversation, on, ..Typing::default() })
     };
-    let (started_at, mut shown) = (Instant::now(), 0);
+    let started_at = Instant::now();
+    let mut shown = 0;
     // The receiver shows no indicators until it has loaded the conversation.
     while shown == 0 {
         assert!(started_at.elapsed() < TEST_TIMEOUT, "some indicators arrive");
@@ -220,7 +223,8 @@ struct UnfinishedPosts {
 
 impl UnfinishedPosts {
     async fn start(node: SocketAddr, path: &str, connections: usize, sent: usize) -> Self {
-        let (responses, mut bodies) = (FuturesUnordered::new(), Vec::new());
+        let responses = FuturesUnordered::new();
+        let mut bodies = Vec::new();
         let data = Bytes::from(vec![b' '; sent]);
         for _ in 0..connections {
             let mut client = connect_http_2(node).await;
@@ -256,7 +260,8 @@ impl UnfinishedPosts {
 fn unfinished_bodies_without_a_credential_leave_memory_for_users() {
     with_target(async |target| {
         let mut bystander = Bystander::new(target).await;
-        let (client, operations) = (target.rest.node, target.cluster.nodes[0].operations);
+        let client = target.rest.node;
+        let operations = target.cluster.nodes[0].operations;
         let resident_mib = || target.metric("process_resident_memory_bytes") / f64::from(1 << 20);
         let before = resident_mib();
         assert!(before > 0.0);
@@ -293,11 +298,14 @@ fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
     const SHARE: usize = 64;
     const HOOK_TIMEOUT_S: u64 = 5;
     with_target(async |target| {
-        let (mut bystander, mallory) = (Bystander::new(target).await, target.user("mallory").await);
+        let mut bystander = Bystander::new(target).await;
+        let mallory = target.user("mallory").await;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}/", listener.local_addr().expect("bound"));
-        let (waiting, release) = (Arc::new(AtomicUsize::new(0)), CancellationToken::new());
-        let (counter, released) = (Arc::clone(&waiting), release.clone());
+        let waiting = Arc::new(AtomicUsize::new(0));
+        let release = CancellationToken::new();
+        let counter = Arc::clone(&waiting);
+        let released = release.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(answer_hook(stream, Arc::clone(&counter), released.clone()));
@@ -305,7 +313,8 @@ fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
         });
         let hook = json!({ "url": url, "timeoutMs": HOOK_TIMEOUT_S * 1000 });
         target.prepare("PUT /v1/admin/hooks/before-send", &target.key, hook).await;
-        let (started_at, mut responses) = (Instant::now(), FuturesUnordered::new());
+        let started_at = Instant::now();
+        let mut responses = FuturesUnordered::new();
         for connection in 0..9 {
             let mut client = connect_http_2(target.rest.node).await;
             for stream in 0..STREAMS_PER_CONNECTION {

@@ -30,7 +30,8 @@ impl UnfinishedRequest {
 fn credential_is_checked_again_when_the_body_has_arrived() {
     with_target(async |target| {
         let Target { key, operator, .. } = target;
-        let (mallory, _) = (target.user("mallory").await, target.user("alice").await);
+        let mallory = target.user("mallory").await;
+        let _ = target.user("alice").await;
         let message =
             json!({ "receiverId": "alice", "messageId": "m", "messageText": "x" }).to_string();
         let form = format!("{mallory}\r\ncontent-type: multipart/form-data; boundary=b");
@@ -60,7 +61,8 @@ fn credential_is_checked_again_when_the_body_has_arrived() {
         let eve = "e".repeat(64);
         let claim = json!({ "secret": claim["secret"], "name": "eve", "token": eve });
         target.prepare("POST /v1/cluster/claim", "", claim).await;
-        let (request, body) = ("POST /v1/cluster/api-keys", r#"{"name":"back-door"}"#);
+        let request = "POST /v1/cluster/api-keys";
+        let body = r#"{"name":"back-door"}"#;
         let request = UnfinishedRequest::start(target, request, &eve, body).await;
         target.prepare("DELETE /v1/cluster/operators/eve", operator, json!({})).await;
         assert_eq!(request.finish().await, "unauthenticated");

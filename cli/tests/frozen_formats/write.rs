@@ -80,7 +80,8 @@ impl Writer {
         let init = site.home.run_json(&["init", "--config", site.node.config_path()]);
         let init = init.expect("the cluster is created");
         site.start();
-        let (address, ca) = (site.node.client.to_string(), site.path("data/identity/ca.pem"));
+        let address = site.node.client.to_string();
+        let ca = site.path("data/identity/ca.pem");
         let operator = ["--addr", &address, "--ca", &ca, "--ctx", "synod"].map(str::to_owned);
         let mut writer = Writer { site, api_key: String::new(), operator: operator.into() };
         writer.operator(&["operator", "claim", &text(&init["claim"]), "--name", "ada"]);
@@ -105,7 +106,8 @@ impl Writer {
 
     /// Sends a message whose id is its text, and returns its path.
     fn send(&self, user: &str, text: &str, mut fields: Value) -> String {
-        (fields["messageId"], fields["messageText"]) = (text.into(), text.into());
+        fields["messageId"] = text.into();
+        fields["messageText"] = text.into();
         format!(
             "/v1/messages/{}",
             self::text(&self.act(user, "POST /v1/messages", fields)["canonicalId"])
@@ -201,7 +203,8 @@ impl Writer {
         let call = |token: &str, request: &str, body: Value| {
             self.site.call(request, (token, None), body.to_string().as_bytes())
         };
-        let (ended, phone) = (session(), session());
+        let ended = session();
+        let phone = session();
         let message =
             json!({ "groupId": "team", "messageId": "1", "messageText": "from a device" });
         call(&ended, "POST /v1/messages", message);

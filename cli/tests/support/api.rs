@@ -182,7 +182,8 @@ impl BackendClient {
 
     /// Sends `text` with further `fields` to a group, and returns its canonical id.
     pub(crate) fn send(&self, user: &str, group: &str, text: &str, mut fields: Value) -> String {
-        (fields["groupId"], fields["messageText"]) = (group.into(), text.into());
+        fields["groupId"] = group.into();
+        fields["messageText"] = text.into();
         if fields["messageId"].is_null() {
             fields["messageId"] = text.into();
         }

@@ -200,7 +200,8 @@ impl<'a> TestCluster<'a> {
     }
 
     fn execute(&self, args: &[&str]) -> (Vec<String>, std::process::Output) {
-        let (mut full_args, mut parts) = (Vec::new(), args.iter());
+        let mut full_args = Vec::new();
+        let mut parts = args.iter();
         while let Some(arg) = parts.next() {
             full_args.push((*arg).to_owned());
             if *arg == "--addr" {

@@ -99,7 +99,9 @@ impl Client {
                 (Method::PUT, "/reaction", Some(json!(SetReactionRequest { reaction, change_id })))
             }
         };
-        let (method, path, body) = (&method, &format!("/v1/messages/{message}{suffix}"), &body);
+        let method = &method;
+        let path = &format!("/v1/messages/{message}{suffix}");
+        let body = &body;
         let response = self.with_token(|rest, token| async move {
             rest.request_json(method.clone(), path, Some(&token), body.clone()).await
         });

@@ -143,7 +143,8 @@ impl Client {
             }
             None => (None, 0),
         };
-        let (has_store, send_timeout) = (store.is_some(), config.send_timeout);
+        let has_store = store.is_some();
+        let send_timeout = config.send_timeout;
         let task = ClientTask::new(core, connector, requests, items, credentials_tx)
             .with_store(store, last_ticket);
         let client = Client {
@@ -243,7 +244,8 @@ impl Client {
     ) -> Result<SendFuture, SendError> {
         let conversation = message.to.conversation(&self.user);
         let message_id = message.message_id.unwrap_or_else(entropy::new_message_id);
-        let (to, body) = (message.to.into(), message.body);
+        let to = message.to.into();
+        let body = message.body;
         let request = SendRequest { tag: 0, to, order: None, predecessor: None, message_id, body };
         let (reply, response) = oneshot::channel();
         let request = Box::new(request);
@@ -533,7 +535,8 @@ impl Client {
         &'a self,
         request: impl Fn(&'a RestClient, String) -> F,
     ) -> Result<T, RestError> {
-        let (rest, mut credentials) = (self.rest()?, self.credentials.clone());
+        let rest = self.rest()?;
+        let mut credentials = self.credentials.clone();
         let token = credentials.borrow_and_update().access_token.clone();
         match request(rest, token.clone()).await {
             Err(RestError::Refused { status: 401, .. }) => {}

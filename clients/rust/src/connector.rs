@@ -69,12 +69,14 @@ impl NetworkConnector {
 
 impl Connector for NetworkConnector {
     fn dial(&self, node: SocketAddr) -> BoxFuture<'static, Result<FramedConnection, DialError>> {
-        let (http, transport) = (self.rest.http().clone(), self.transport);
+        let http = self.rest.http().clone();
+        let transport = self.transport;
         Box::pin(async move { dial(&http, node, transport).await })
     }
 
     fn refresh(&self, old: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
-        let (rest, callback) = (self.rest.clone(), self.token_callback.clone());
+        let rest = self.rest.clone();
+        let callback = self.token_callback.clone();
         Box::pin(async move {
             match callback {
                 Some(callback) => callback.credentials(&rest, Some(&old)).await,
@@ -96,7 +98,8 @@ impl Connector for NetworkConnector {
 async fn resolve(rest: &RestClient, addresses: &[String]) -> Vec<SocketAddr> {
     let lookups =
         addresses.iter().map(|address| timeout(DNS_TIMEOUT, lookup_host(address.as_str())));
-    let (mut nodes, mut hosts) = (Vec::new(), BTreeMap::new());
+    let mut nodes = Vec::new();
+    let mut hosts = BTreeMap::new();
     for (address, resolved) in addresses.iter().zip(join_all(lookups).await) {
         let is_name = address.parse::<SocketAddr>().is_err();
         let host = address.rsplit_once(':').map_or("", |(host, _)| host);

@@ -28,7 +28,8 @@ impl Client {
     /// [`RequestError::Stopped`] if the client has stopped.
     pub async fn is_encrypted(&self, to: &Recipient) -> Result<Option<bool>, RequestError> {
         let (reply, result) = oneshot::channel();
-        let (conversation, to) = (to.conversation(&self.user), to.clone().into());
+        let conversation = to.conversation(&self.user);
+        let to = to.clone().into();
         let command = Command::Keys(KeysCommand::IsEncrypted { conversation, to, reply });
         self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
         result.await.map_err(|_| RequestError::Stopped)
@@ -177,7 +178,8 @@ impl Client {
     /// Joins the MLS group, if there is one, after the user accepted an invitation. No other member
     /// adds the device in that case.
     pub(crate) async fn join_if_encrypted(&self, group: &GroupId) {
-        let (conversation, to) = (ConversationId::group(group), SendTarget::Group(group.clone()));
+        let conversation = ConversationId::group(group);
+        let to = SendTarget::Group(group.clone());
         let command = KeysCommand::JoinGroup { conversation, to };
         // A stopped client joins when it next receives a message in the group.
         let _ = self.commands.send(Command::Keys(command)).await;

@@ -119,7 +119,8 @@ mod tests {
         let (items, mut inbox) = Inbox::new(commands.downgrade(), true);
         let user = |name| UserId::parse(name).expect("valid");
         let with = |name| ConversationId::direct(&user("anna"), &user(name));
-        let (ben, eve) = (with("ben"), with("eve"));
+        let ben = with("ben");
+        let eve = with("eve");
         for (id, seq) in [(ben, 1), (eve, 7), (ben, 2), (ben, 3), (eve, 8)] {
             let conversation = bytes::Bytes::copy_from_slice(id.as_bytes());
             let message = Message { conversation, seq, ..Message::default() };

@@ -223,7 +223,8 @@ impl Client {
     /// # Errors
     /// A [`KeyBackupError`] if the cluster cannot be asked.
     pub async fn key_backup_status(&self) -> Result<KeyBackupStatus, KeyBackupError> {
-        let (stored, current) = (self.stored_backup().await?, self.fetch_backup().await?);
+        let stored = self.stored_backup().await?;
+        let current = self.fetch_backup().await?;
         let state = match (&stored.key, &current) {
             (Some(key), Some(current)) if key.id() == current.key_id => KeyBackupState::Active,
             _ if stored.key.is_some() || stored.was_stopped => KeyBackupState::Stopped,
@@ -311,7 +312,8 @@ impl Client {
         path: &str,
         body: Option<Value>,
     ) -> Result<(), RestError> {
-        let (method, body) = (&method, &body);
+        let method = &method;
+        let body = &body;
         let response = self.with_token(|rest, token| async move {
             rest.request_json(method.clone(), path, Some(&token), body.clone()).await
         });

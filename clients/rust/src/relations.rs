@@ -63,7 +63,8 @@ pub(crate) fn hide_text(message: &mut frames::Message) {
     if let (EncryptionStatus::Relation, Some(body)) =
         (EncryptionStatus::of(message), &mut message.body)
     {
-        let (relation, sealed) = (body.relation.take(), body.sealed.take());
+        let relation = body.relation.take();
+        let sealed = body.sealed.take();
         *body = frames::MessageBody { relation, sealed, ..frames::MessageBody::default() };
     }
 }
@@ -77,7 +78,8 @@ pub(crate) fn is_valid_target(message: &frames::Message) -> bool {
 
 /// Returns what the relation `message` does to `target`, or `None` if it must be ignored.
 pub(crate) fn effect(message: &frames::Message, target: &frames::Message) -> Option<Kind> {
-    let (relation, seq) = (relation_of(message)?, target_seq(message)?.0);
+    let relation = relation_of(message)?;
+    let seq = target_seq(message)?.0;
     let names_target = seq == target.seq
         && relation.sender == target.sender
         && relation.message_id == target.message_id;
@@ -105,7 +107,8 @@ pub(crate) fn fold(messages: &mut [frames::Message], relations: &[frames::Messag
         if EncryptionStatus::of(message) != EncryptionStatus::Plaintext
             && let Some(state) = &mut message.state
         {
-            (state.edits, state.edited_at_ms) = (0, 0);
+            state.edits = 0;
+            state.edited_at_ms = 0;
             state.reactions.clear();
         }
     }
@@ -121,14 +124,16 @@ fn apply(relation: &frames::Message, target: &mut frames::Message) {
     match effect(relation, target) {
         Some(Kind::Edited(edited)) => {
             let state = target.state.get_or_insert_with(MessageState::default);
-            (state.edits, state.edited_at_ms) = (state.edits.saturating_add(1), relation.at_ms);
+            state.edits = state.edits.saturating_add(1);
+            state.edited_at_ms = relation.at_ms;
             target.body.get_or_insert_default().text = edited.text.unwrap_or_default();
         }
         Some(Kind::Reacted(reacted)) => {
             let state = target.state.get_or_insert_with(MessageState::default);
             state.reactions.retain(|reaction| reaction.user != relation.sender);
             if !reacted.reaction.is_empty() {
-                let (user, text) = (relation.sender.clone(), reacted.reaction);
+                let user = relation.sender.clone();
+                let text = reacted.reaction;
                 state.reactions.push(frames::Reaction { user, text, change: 0 });
             }
         }

@@ -73,7 +73,8 @@ impl RestClient {
         if config.nodes.is_empty() {
             return Err(RestError::InvalidConfig("no node address is configured".to_owned()));
         }
-        let (http, nodes) = (Client::new(tls), config.nodes.clone());
+        let http = Client::new(tls);
+        let nodes = config.nodes.clone();
         Ok(RestClient {
             http,
             nodes,
@@ -96,7 +97,8 @@ impl RestClient {
 
     /// Returns a client that contacts only `node` and shares the connection pool.
     pub(crate) fn for_node(&self, node: SocketAddr) -> RestClient {
-        let (http, nodes) = (self.http.clone(), vec![node]);
+        let http = self.http.clone();
+        let nodes = vec![node];
         RestClient { http, nodes, preferred_nodes: Arc::default(), timeout: self.timeout }
     }
 
@@ -217,7 +219,8 @@ impl RestClient {
         group: &GroupId,
         member: &UserId,
     ) -> Result<(), RestError> {
-        let (group, member) = (encode_segment(group.as_str()), encode_segment(member.as_str()));
+        let group = encode_segment(group.as_str());
+        let member = encode_segment(member.as_str());
         let path = format!("/v1/groups/{group}/members/{member}");
         // A user who has left is refused on a retry, which `request_json` reports as unknown.
         self.request_json(Method::DELETE, &path, Some(access), None).await.map(drop)
@@ -258,7 +261,8 @@ impl RestClient {
         access: &str,
         path: &str,
     ) -> Result<T, RestError> {
-        let (path, bearer) = (path.to_owned(), Some(access));
+        let path = path.to_owned();
+        let bearer = Some(access);
         let request =
             RestRequest { method: Method::GET, path, bearer, body: None, idempotent: true };
         response::parse(&self.execute(request).await?)
@@ -271,7 +275,8 @@ impl RestClient {
         bearer: Option<&str>,
         lines: Bytes,
     ) -> Result<T, RestError> {
-        let (path, body) = (path.to_owned(), Some(lines));
+        let path = path.to_owned();
+        let body = Some(lines);
         let request = RestRequest { method: Method::POST, path, bearer, body, idempotent: true };
         response::parse(&self.execute(request).await?)
     }
@@ -365,7 +370,8 @@ impl RestClient {
         let mut backoff = BACKOFF_INITIAL;
         let mut unknown = None;
         loop {
-            let (mut reasons, mut pause) = (Vec::new(), backoff);
+            let mut reasons = Vec::new();
+            let mut pause = backoff;
             for (tried, node) in self.current_nodes().into_iter().enumerate() {
                 // Each round tries at least as many nodes as were configured, even past the
                 // deadline.
@@ -408,7 +414,8 @@ impl RestClient {
     }
 
     async fn attempt(&self, request: &RestRequest<'_>, node: SocketAddr) -> AttemptOutcome {
-        let (method, body) = (request.method.clone(), request.body.clone());
+        let method = request.method.clone();
+        let body = request.body.clone();
         let result = self.http.request(method, node, &request.path, request.bearer, body).await;
         match result {
             Ok(response) => match response.status {
@@ -486,7 +493,8 @@ mod tests {
     /// Starts a client listener without any REST routes.
     async fn start_node(ca: &CertificateAuthority, stop: &CancellationToken) -> SocketAddr {
         let issued = ca.issue_server_certificate(&[]).expect("issued");
-        let (chain, key) = (issued.certificate_pem.as_bytes(), issued.key_pem.as_bytes());
+        let chain = issued.certificate_pem.as_bytes();
+        let key = issued.key_pem.as_bytes();
         let config = client_listener::Config {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             plain_listen: None,
@@ -498,7 +506,8 @@ mod tests {
             background_runtime: None,
         };
         let on_connection = |_: FramedConnection| -> BoxFuture<'static, ()> { Box::pin(async {}) };
-        let (on_connection, stop) = (Arc::new(on_connection), stop.clone());
+        let on_connection = Arc::new(on_connection);
+        let stop = stop.clone();
         let served = client_listener::serve(config, Default::default(), on_connection, stop).await;
         served.expect("a free port").address()
     }
@@ -512,7 +521,8 @@ mod tests {
         let unresponsive = idle_listener.local_addr().expect("bound");
         let tls = ClientTls::from_ca_pem(ca.certificate_pem().as_bytes()).expect("usable");
         let http = Client::with_timeout(tls, Duration::from_secs(1));
-        let (nodes, timeout) = (vec![unresponsive, reachable], Duration::from_secs(20));
+        let nodes = vec![unresponsive, reachable];
+        let timeout = Duration::from_secs(20);
         let rest = RestClient { http, nodes, preferred_nodes: Arc::default(), timeout };
         let result = rest.fetch_text("/nothing", None).await;
         assert!(matches!(result, Err(RestError::Refused { status: 404, .. })), "{result:?}");

@@ -112,7 +112,8 @@ pub(crate) struct StoredQuery {
 
 impl StoredQuery {
     pub(crate) fn parse(query: &str) -> Self {
-        let (folded, mut parsed) = (fold_text(query), Self::default());
+        let folded = fold_text(query);
+        let mut parsed = Self::default();
         let parts: Vec<&str> = folded.split(['"', '“', '”', '„', '«', '»', '＂']).collect();
         for (number, part) in parts.iter().enumerate() {
             parsed.words.extend(part.split_whitespace().map(str::to_owned));

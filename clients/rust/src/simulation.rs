@@ -39,8 +39,8 @@ impl SimulatedClient {
     /// Queues a direct message. The caller never reuses a `ticket`.
     pub fn send(&mut self, now: Duration, ticket: u64, to: UserId, message_id: MessageId) {
         let conversation = ConversationId::direct(&self.0.credentials().user, &to);
-        let (to, body) =
-            (SendTarget::Receiver(to), Body { text: "text".into(), ..Body::default() });
+        let to = SendTarget::Receiver(to);
+        let body = Body { text: "text".into(), ..Body::default() };
         let request = SendRequest { tag: 0, to, order: None, predecessor: None, message_id, body };
         self.0.send(now, ticket, conversation, request);
     }

@@ -470,7 +470,8 @@ pub trait Store: Send + 'static {
 
 fn check_owner(owner: &StoreOwner, requested: &StoreOwner) -> Result<(), StoreError> {
     if owner.user != requested.user {
-        let (owner, requested) = (owner.user.clone(), requested.user.clone());
+        let owner = owner.user.clone();
+        let requested = requested.user.clone();
         return Err(StoreError::OtherAccount { owner, requested });
     }
     if owner.device != requested.device {
@@ -497,16 +498,20 @@ pub(crate) fn empty_progress(conversation: ConversationId) -> ConversationProgre
 fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
     match record {
         Record::Cursors { local, confirmed, .. } => {
-            (progress.local, progress.confirmed) = (*local, *confirmed);
+            progress.local = *local;
+            progress.confirmed = *confirmed;
         }
         Record::ChangeCursor { local, confirmed, .. } => {
-            (progress.changes_local, progress.changes_confirmed) = (*local, *confirmed);
+            progress.changes_local = *local;
+            progress.changes_confirmed = *confirmed;
         }
         Record::OrderCounter { next, highest, .. } => {
-            (progress.next_order, progress.highest_order) = (*next, *highest);
+            progress.next_order = *next;
+            progress.highest_order = *highest;
         }
         Record::DeliveryStatus { delivered, read, unreadable, .. } => {
-            (progress.status, progress.unreadable) = ((*delivered, *read), unreadable.clone());
+            progress.status = (*delivered, *read);
+            progress.unreadable = unreadable.clone();
         }
         _ => {}
     }

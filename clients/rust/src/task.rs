@@ -258,7 +258,8 @@ impl ClientTask {
             Command::TokenRejected(token) => self.core.on_rest_token_rejected(&token),
             Command::PresentToken(access) => {
                 let mut credentials = self.core.credentials().clone();
-                (credentials.access_token, credentials.expires_at) = (access, None);
+                credentials.access_token = access;
+                credentials.expires_at = None;
                 self.core.on_token_refreshed(now, Ok(credentials));
                 self.credentials.send_replace(self.core.credentials().clone());
             }

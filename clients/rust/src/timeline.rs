@@ -107,7 +107,8 @@ pub(crate) fn unreadable(
     let end = last.0.saturating_add(1);
     let limit = usize::try_from(end.saturating_sub(first.0)).unwrap_or(usize::MAX);
     let page = store.history(conversation, Some(Seq(end)), limit)?;
-    let (mut ranges, mut next) = (Vec::new(), first);
+    let mut ranges = Vec::new();
+    let mut next = first;
     for message in page.messages.iter().filter(|message| message.seq >= first.0) {
         let status = EncryptionStatus::of(message);
         if matches!(status, EncryptionStatus::Unreadable(_)) && message.sender != user.as_str() {

@@ -61,7 +61,8 @@ impl TokenCallback {
             let detail = "the token callback returned a token of another user or device";
             return Err(RestError::InvalidConfig(detail.to_owned()));
         }
-        let (refresh_token, expires_at) = (String::new(), Some(expires_at));
+        let refresh_token = String::new();
+        let expires_at = Some(expires_at);
         Ok(Credentials { user, device, access_token, refresh_token, expires_at })
     }
 }

@@ -87,7 +87,8 @@ impl Fixture {
             expires_at: None,
         };
         let (dials, mut dialled) = mpsc::channel(1);
-        let (connector, store) = (Arc::new(TestConnector(dials)), Box::new(store.clone()));
+        let connector = Arc::new(TestConnector(dials));
+        let store = Box::new(store.clone());
         let (client, inbox) =
             Client::connect_with_connector_and_store(&config, credentials, connector, store)
                 .expect("the client starts");
@@ -125,7 +126,8 @@ impl Fixture {
 
     /// Announces a head and returns the event that reports it.
     async fn announce(&mut self, last_seq: u64, last_change: u64) -> ChannelHead {
-        let (conversation, group) = (channel_bytes(), "news".to_owned());
+        let conversation = channel_bytes();
+        let group = "news".to_owned();
         let heads =
             vec![frames::ChannelHead { conversation, group, last_seq, last_change, read: 1 }];
         self.write(ServerFrame::ChannelHeads(frames::ChannelHeads { heads })).await;
@@ -146,7 +148,9 @@ impl Fixture {
     async fn answer_send(&mut self, result: sent::Result) {
         let request = self.request().await;
         let ClientFrame::Send(send) = request else { panic!("{request:?}") };
-        let (tag, message_id, result) = (send.tag, send.message_id, Some(result));
+        let tag = send.tag;
+        let message_id = send.message_id;
+        let result = Some(result);
         let sent = frames::Sent { tag, message_id, result, ..Default::default() };
         self.write(ServerFrame::Sent(sent)).await;
     }
@@ -156,7 +160,8 @@ impl Fixture {
         let request = self.request().await;
         let ClientFrame::ReadHistory(read) = request else { panic!("{request:?}") };
         assert_eq!(read.before, before);
-        let (tag, conversation) = (read.tag, channel_bytes());
+        let tag = read.tag;
+        let conversation = channel_bytes();
         let page = frames::HistoryPage { tag, conversation, messages, ..Default::default() };
         self.write(ServerFrame::HistoryPage(page)).await;
     }

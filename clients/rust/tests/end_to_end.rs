@@ -178,7 +178,8 @@ impl ClusterState {
         match frame {
             ClientFrame::Send(send) => {
                 let result = self.apply_send(&send);
-                let (tag, message_id) = (send.tag, send.message_id);
+                let tag = send.tag;
+                let message_id = send.message_id;
                 let result = Some(result);
                 ServerFrame::Sent(frames::Sent { tag, conversation, message_id, result })
             }
@@ -190,8 +191,10 @@ impl ClusterState {
             ClientFrame::Ping(ping) => ServerFrame::Pong(frames::Pong { tag: ping.tag }),
             ClientFrame::Confirm(confirm) => {
                 self.confirmed = self.confirmed.max(confirm.seq);
-                let (tag, delivered) = (confirm.tag, self.confirmed);
-                let (read, problem) = (0, None);
+                let tag = confirm.tag;
+                let delivered = self.confirmed;
+                let read = 0;
+                let problem = None;
                 ServerFrame::Confirmed(frames::Confirmed {
                     tag,
                     conversation,
@@ -217,7 +220,8 @@ impl ClusterState {
 
     fn apply_send(&mut self, send: &frames::Send) -> frames::sent::Result {
         let stored = |message: &frames::Message| {
-            let (seq, order) = (message.seq, message.order);
+            let seq = message.seq;
+            let order = message.order;
             frames::sent::Result::Stored(frames::Stored {
                 seq,
                 order,

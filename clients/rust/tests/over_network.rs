@@ -57,7 +57,8 @@ async fn start_redirecting_node(
     redirect: Option<String>,
 ) -> FakeNode {
     let issued = ca.issue_server_certificate(&[]).expect("issued");
-    let (chain, key) = (issued.certificate_pem.as_bytes(), issued.key_pem.as_bytes());
+    let chain = issued.certificate_pem.as_bytes();
+    let key = issued.key_pem.as_bytes();
     let config = client_listener::Config {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         plain_listen: None,
@@ -125,7 +126,8 @@ fn store_message(stored: &StoredIds, send: frames::Send) -> frames::Sent {
 async fn check_failover(transport: Transport) {
     let (ca, _) = CertificateAuthority::create("test").expect("created");
     let stored = StoredIds::default();
-    let (first, second) = (start_node(&ca, &stored).await, start_node(&ca, &stored).await);
+    let first = start_node(&ca, &stored).await;
+    let second = start_node(&ca, &stored).await;
     let nodes = vec![first.handle.address(), second.handle.address()];
     let ca_pem = ca.certificate_pem().as_bytes().to_vec();
     let config = Config { transport, ..Config::new(nodes, ca_pem) };

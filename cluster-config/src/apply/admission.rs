@@ -59,7 +59,8 @@ pub(super) fn admit(
         return Ok(None);
     }
     if let Some(raised) = config.raised.as_ref().filter(|raised| raised.level > max_level) {
-        let (level, release) = (raised.level, raised.release.clone());
+        let level = raised.level;
+        let release = raised.release.clone();
         return Err(Refusal::JoiningNodeTooOld { level, max_level, release });
     }
     super::certificates::check_no_rotation(config)?;
@@ -79,7 +80,8 @@ pub(super) fn admit(
     };
     if let Some(old) = replaces {
         let existing = config.nodes.get_mut(&old).ok_or(Refusal::NoSuchNode(old))?;
-        (node.zone, node.weight) = (existing.zone.clone(), existing.weight);
+        node.zone = existing.zone.clone();
+        node.weight = existing.weight;
         existing.state = NodeState::Leaving;
     }
     let token = &mut config.admission.join_tokens[index];

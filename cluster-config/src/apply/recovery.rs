@@ -23,7 +23,8 @@ pub(super) fn recover(
     config.voters_moving = None;
     for shard in config.shards.values_mut() {
         shard.replicas = vec![survivor];
-        (shard.moving, shard.repair) = (None, None);
+        shard.moving = None;
+        shard.repair = None;
         shard.moves += 1;
     }
     config.history_epoch += 1;

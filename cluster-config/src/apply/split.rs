@@ -26,7 +26,8 @@ pub(super) fn start_split(
     if config.epoch != if_epoch {
         return Err(Refusal::StalePlan { planned_at: if_epoch, epoch: config.epoch });
     }
-    let (to, groups) = (config.next_group_id(), config.planned_shard_count());
+    let to = config.next_group_id();
+    let groups = config.planned_shard_count();
     let shard = config.shards.get_mut(&group).ok_or(Refusal::NoSuchGroup(group))?;
     if shard.splitting.is_some() {
         return Err(Refusal::SplitInProgress(group));
@@ -68,7 +69,8 @@ pub(super) fn finish_split(
         false => shard.slots.start..split.slots.start,
     };
     shard.size = shard.size.of_part(&shard.slots, &rest);
-    (shard.slots, shard.load) = (rest, None);
+    shard.slots = rest;
+    shard.load = None;
     let before = config.shards.insert(to, new);
     assert!(before.is_none(), "group ids are never reused");
     Ok(Some(Event::SplitFinished { group, to }))

@@ -43,7 +43,8 @@ pub(super) fn balance_voters(
         .filter(|group| is_movable(group))
         .partition(|group| desired[*group] != to_set(config.replicas(**group)));
     let movable = if required.is_empty() { optional } else { required };
-    let (mut roles, sizes_differ) = (MoveRoles::default(), !loads.are_all_shards_small());
+    let mut roles = MoveRoles::default();
+    let sizes_differ = !loads.are_all_shards_small();
     for _ in 0..movable.len() * config.nodes.len() {
         let Some((group, out, id)) = find_balancing_move(config, loads, desired, &movable, &roles)
         else {

@@ -48,7 +48,8 @@ impl ClusterConfig {
     /// Returns what keeps `group` from being split, if it exceeds the setting `shard_split_bytes`
     /// and waiting does not help.
     pub fn split_obstacle(&self, group: GroupId) -> Option<SplitObstacle> {
-        let (shard, threshold) = (self.shards.get(&group)?, self.split_threshold()?);
+        let shard = self.shards.get(&group)?;
+        let threshold = self.split_threshold()?;
         let halves = halves_if_above(shard, self.settings.shard_split_bytes)?;
         if !is_even(shard, halves, threshold) {
             Some(SplitObstacle::LargeSlot)

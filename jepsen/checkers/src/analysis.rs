@@ -22,8 +22,8 @@ pub struct IndexedHistory<'h> {
 impl<'h> IndexedHistory<'h> {
     /// Builds the indexes for `history`.
     pub fn new(history: &'h History) -> IndexedHistory<'h> {
-        let (logs, attempts) =
-            (ObservedLogs::from_history(history), SendAttempts::from_history(history));
+        let logs = ObservedLogs::from_history(history);
+        let attempts = SendAttempts::from_history(history);
         let memberships = Memberships::from_history(history, &logs, &attempts);
         IndexedHistory { history, logs, attempts, memberships }
     }

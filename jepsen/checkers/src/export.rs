@@ -84,8 +84,8 @@ fn type_keyword(kind: OpKind) -> &'static str {
 /// # Errors
 /// If writing to `out` fails.
 pub fn append(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
-    let (mut numbers, logs) =
-        (MessageNumbers::from_history(history), ObservedLogs::from_history(history));
+    let mut numbers = MessageNumbers::from_history(history);
+    let logs = ObservedLogs::from_history(history);
     let mut logical_ops = read_ops(history, &mut numbers);
     logical_ops.retain_mut(|logical_op| fill_prefix(logical_op, &logs, &mut numbers));
     logical_ops.extend(send_ops(history, &numbers));
@@ -136,7 +136,8 @@ pub fn kafka(history: &History, out: &mut impl Write) -> Result<(), HistoryError
             let conv = quoted(history.names.conversation_name(poll.conv));
             let polled: Vec<String> =
                 poll.messages.iter().map(|(seq, message)| format!("[{seq} {message}]")).collect();
-            let (process, polled) = (poll.consumer, polled.join(" "));
+            let process = poll.consumer;
+            let polled = polled.join(" ");
             for (kind, value) in [
                 ("invoke", "[[:poll]]".to_owned()),
                 ("ok", format!("[[:poll {{{conv} [{polled}]}}]]")),

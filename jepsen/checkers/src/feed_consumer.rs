@@ -25,7 +25,8 @@ impl FeedConsumer {
     /// records [`OpValue::FeedPoll`] before it sends the request.
     pub fn next_request(&mut self, nodes: usize) -> (usize, String) {
         self.requests += 1;
-        let (cursor, limit) = (self.cursor.as_deref(), LIMITS[self.requests % LIMITS.len()]);
+        let cursor = self.cursor.as_deref();
+        let limit = LIMITS[self.requests % LIMITS.len()];
         let path = format!("/v1/admin/events?limit={limit}&cursor={}", cursor.unwrap_or_default());
         (self.requests % nodes, path)
     }

@@ -73,7 +73,8 @@ fn sample(history: &History, attempts: &SendAttempts) -> Vec<(u32, Vec<TimedOp>)
         let OpValue::Send { conv, .. } = history.ops[attempt.op as usize].value else { continue };
         let (seq, ack_op) = attempt.acked;
         let completed_at = if seq == 0 { u64::MAX } else { history.ops[ack_op as usize].time };
-        let (action, op) = (LogAction::Append { message, seq }, u64::from(attempt.op));
+        let action = LogAction::Append { message, seq };
+        let op = u64::from(attempt.op);
         by_conversation.entry(conv.0).or_default().push(TimedOp {
             invoked_at: attempt.invoked_at,
             completed_at,

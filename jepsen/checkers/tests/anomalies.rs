@@ -561,8 +561,10 @@ fn detects_content_that_does_not_match_its_changes() {
         }
         builder
     };
-    let (edited, edited_again) = ((ChangeKind::Edited, 7), (ChangeKind::Edited, 8));
-    let (emptied, deleted) = ((ChangeKind::Edited, 0), (ChangeKind::Deleted, 9));
+    let edited = (ChangeKind::Edited, 7);
+    let edited_again = (ChangeKind::Edited, 8);
+    let emptied = (ChangeKind::Edited, 0);
+    let deleted = (ChangeKind::Deleted, 9);
     assert_valid(build(&[edited, edited_again], 8));
     assert_valid(build(&[emptied, deleted], 0));
     assert_anomaly(build(&[edited, edited_again], 7), "changes", "undone-edit");
@@ -1064,7 +1066,8 @@ fn history_round_trips_and_bad_line_is_reported_by_number() {
 
 #[test]
 fn merged_history_has_all_ops_in_time_order() {
-    let (one, other) = (complete_history().finish(), complete_history().finish());
+    let one = complete_history().finish();
+    let other = complete_history().finish();
     let mut merged = one.clone();
     merged.merge(other.clone());
     assert_eq!(merged.ops.len(), one.ops.len() + other.ops.len());

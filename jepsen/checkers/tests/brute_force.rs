@@ -122,7 +122,8 @@ fn invocation_and_completion(
     entries: &[MessageEntry],
     index: usize,
 ) -> (OpValue, OpValue) {
-    let (hash, error) = (index as u64 + 1, None);
+    let hash = index as u64 + 1;
+    let error = None;
     match timed_op.result {
         OpResult::Send(seq) => {
             let send =

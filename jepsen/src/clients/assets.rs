@@ -93,7 +93,8 @@ fn rest_context(process: u32, node: usize) -> OpContext {
 
 /// Uploads one asset. Returns `false` if the outcome is unknown.
 async fn upload(shared: &SharedState, process: u32, rng: &mut SeededRng) -> bool {
-    let (owner, node) = (rng.index(shared.slots.len()), rng.index(shared.plan.nodes.len()));
+    let owner = rng.index(shared.slots.len());
+    let node = rng.index(shared.plan.nodes.len());
     let max_bytes = u64::from(shared.plan.workload.asset_bytes).max(2);
     let len = 1 + rng.below(max_bytes);
     let text = random_text(rng, len);

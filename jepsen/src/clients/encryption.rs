@@ -195,8 +195,8 @@ pub(super) fn record_key_epochs(shared: &SharedState) {
     let started_at = shared.ciphertexts.started_at.load(Ordering::Relaxed);
     let all = std::mem::take(&mut *shared.ciphertexts.first_seen.lock());
     for ((chat, seq), stored) in all {
-        let (conv, StoredCiphertext { entry, ciphertext_hash, epoch, .. }) =
-            (shared.conv_refs[chat], stored);
+        let conv = shared.conv_refs[chat];
+        let StoredCiphertext { entry, ciphertext_hash, epoch, .. } = stored;
         if !stored.is_handshake {
             shared.recorder.record_observation(
                 0,
@@ -207,7 +207,8 @@ pub(super) fn record_key_epochs(shared: &SharedState) {
         }
         // The client sent the handshake on its own, at an unknown time after encryption was
         // requested.
-        let (device, hash) = (entry.from, entry.hash);
+        let device = entry.from;
+        let hash = entry.hash;
         let process = shared.recorder.new_process();
         for kind in [OpKind::Invoke, OpKind::Info] {
             let sent = OpValue::Send {

@@ -216,8 +216,9 @@ impl ExternalClient {
         let shared = &self.shared;
         let (sender_device, order) = population::parse_message_id(id).unwrap_or(("?", 0));
         let from = shared.recorder.device(sender, sender_device);
-        let (conv, device, hash) =
-            (shared.conv_refs[chat], shared.slots[self.actor].device, payload_hash(id, text));
+        let conv = shared.conv_refs[chat];
+        let device = shared.slots[self.actor].device;
+        let hash = payload_hash(id, text);
         let node = self.node.load(Ordering::Relaxed);
         shared.recorder.record_observation(
             node,
@@ -234,7 +235,8 @@ impl ExternalClient {
 
     fn record_status(&self, chat: usize, seq: u64, delivered: bool, read: bool) {
         let shared = &self.shared;
-        let (conv, device) = (shared.conv_refs[chat], shared.slots[self.actor].device);
+        let conv = shared.conv_refs[chat];
+        let device = shared.slots[self.actor].device;
         let mut last_status = self.last_status.lock();
         let (max_delivered, max_read) = last_status.entry(chat).or_default();
         let advanced = (delivered && seq > *max_delivered) || (read && seq > *max_read);
@@ -324,7 +326,8 @@ impl ExternalClient {
         code: Option<&str>,
     ) {
         let shared = &self.shared;
-        let (conv, device) = (shared.conv_refs[message.chat], shared.slots[self.actor].device);
+        let conv = shared.conv_refs[message.chat];
+        let device = shared.slots[self.actor].device;
         let hash = payload_hash(&message.id, &message.text);
         let error = code.map(|code| shared.recorder.error_code(code));
         let value = OpValue::Send {
@@ -343,7 +346,9 @@ impl ExternalClient {
     pub(crate) async fn send_loop(self: Arc<Self>, chat_index: usize, mut rng: SeededRng) {
         let workload = &self.shared.plan.workload;
         let chat = self.shared.population.actors[self.actor].chats[chat_index];
-        let (mut process, mut order, mut last_stored) = (self.shared.recorder.new_process(), 0, 0);
+        let mut process = self.shared.recorder.new_process();
+        let mut order = 0;
+        let mut last_stored = 0;
         while self.shared.rate_limiter.acquire().await {
             order += 1;
             let id = message_id(&self.shared.slots[self.actor].credentials, chat, order);
@@ -380,7 +385,8 @@ impl ExternalClient {
         let timeout = Duration::from_secs(self.shared.plan.workload.send_timeout_seconds);
         let deadline = Instant::now() + timeout;
         self.record_send(self.op_context(*process), OpKind::Invoke, message, 0, None);
-        let (mut maybe_stored, mut last_code) = (false, String::from("unanswered"));
+        let mut maybe_stored = false;
+        let mut last_code = String::from("unanswered");
         loop {
             match self.send_once(message).await {
                 SendResponse::Stored(seq) => {
@@ -389,7 +395,8 @@ impl ExternalClient {
                     return SendOutcome::Stored;
                 }
                 SendResponse::Refused { code, expected, .. } if code == "out_of_order" => {
-                    (message.wire_order, last_code) = (expected.max(1), code);
+                    message.wire_order = expected.max(1);
+                    last_code = code;
                 }
                 SendResponse::Refused { code, retryable: false, unknown: false, .. } => {
                     let is_conflict = code == "conflict";
@@ -476,7 +483,8 @@ impl ExternalClient {
     pub(crate) async fn confirm_loop(self: Arc<Self>, chat_index: usize, mut rng: SeededRng) {
         let shared = &self.shared;
         let chat = shared.population.actors[self.actor].chats[chat_index];
-        let (conv, device) = (shared.conv_refs[chat], shared.slots[self.actor].device);
+        let conv = shared.conv_refs[chat];
+        let device = shared.slots[self.actor].device;
         let mut confirmed = 0;
         while !shared.is_stopping() {
             sleep(CONFIRM_INTERVAL).await;

@@ -19,7 +19,8 @@ pub(super) type FeedTask = JoinHandle<Result<FeedConsumer, String>>;
 
 /// Gets the first cursor, then follows the feed in a task.
 pub(super) async fn start(shared: &Arc<SharedState>) -> Result<FeedTask, String> {
-    let (shared, mut consumer) = (Arc::clone(shared), FeedConsumer::default());
+    let shared = Arc::clone(shared);
+    let mut consumer = FeedConsumer::default();
     read_to_end(&shared, &mut consumer, START_TIMEOUT).await?;
     Ok(tokio::spawn(async move {
         while !shared.is_stopping() {
@@ -57,7 +58,8 @@ async fn poll(shared: &SharedState, consumer: &mut FeedConsumer) -> Result<bool,
     let number = u8::try_from(node + 1).unwrap_or(0);
     let record = |op| shared.recorder.record_observation(number, OpTransport::Rest, op);
     record(OpValue::FeedPoll);
-    let (address, key) = (shared.plan.nodes[node], Some(shared.plan.api_key.as_str()));
+    let address = shared.plan.nodes[node];
+    let key = Some(shared.plan.api_key.as_str());
     let Ok(response) = shared.http.request(Method::GET, address, &path, key, None).await else {
         return Ok(false);
     };

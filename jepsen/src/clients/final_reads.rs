@@ -134,7 +134,8 @@ async fn read_replica(
     deadline: Instant,
 ) -> (Vec<(usize, Vec<MessageEntry>)>, Vec<String>) {
     let replica_reader = ReplicaReader::open(shared, reader, node);
-    let (mut read, mut failures) = (Vec::new(), Vec::new());
+    let mut read = Vec::new();
+    let mut failures = Vec::new();
     for chat in chats {
         match replica_reader.read_log(chat, deadline).await {
             Ok(entries) => read.push((chat, entries)),
@@ -206,7 +207,8 @@ impl<'a> ReplicaReader<'a> {
     ) -> Result<(u64, Vec<MessageEntry>), String> {
         let shared = self.shared;
         let after = shared.head(chat).saturating_sub(u64::from(PAGE_SIZE) / 2);
-        let (conv, device) = (shared.conv_refs[chat], shared.slots[self.reader].device);
+        let conv = shared.conv_refs[chat];
+        let device = shared.slots[self.reader].device;
         let node = u8::try_from(self.node + 1).expect("the node number fits in a u8");
         let context = OpContext { process: self.process, node, transport: OpTransport::Quic };
         let level = ReadLevel::Linearizable;
@@ -355,7 +357,8 @@ async fn read_inboxes(shared: &SharedState, deadline: Instant) -> Vec<String> {
         };
         let mut entries = Vec::new();
         for (entry, [delivered, read]) in lines {
-            let (conv, device) = (entry.conv, slot.device);
+            let conv = entry.conv;
+            let device = slot.device;
             entries.push(entry);
             shared.recorder.record_observation(
                 0,

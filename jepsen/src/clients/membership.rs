@@ -37,7 +37,8 @@ pub(crate) async fn churn_member(
     let per_mille = u64::from(shared.plan.workload.membership_changes).max(1);
     let mean_ms = 1_000_000 * churning_groups / per_mille;
     let mut process = shared.recorder.new_process();
-    let (mut is_member, mut final_tries) = (true, 0);
+    let mut is_member = true;
+    let mut final_tries = 0;
     let user = shared.population.actors[member].user.clone();
     loop {
         let stopping = shared.is_stopping();
@@ -55,13 +56,15 @@ pub(crate) async fn churn_member(
             sleep(Duration::from_millis(50)).await;
             continue;
         };
-        let (conv, by) = (shared.conv_refs[chat], shared.slots[owner.actor()].device);
+        let conv = shared.conv_refs[chat];
+        let by = shared.slots[owner.actor()].device;
         let (add, remove) = match is_member {
             true => (Vec::new(), vec![shared.slots[member].user]),
             false => (vec![shared.slots[member].user], Vec::new()),
         };
         let value = |error| {
-            let (add, remove) = (add.clone(), remove.clone());
+            let add = add.clone();
+            let remove = remove.clone();
             OpValue::ChangeMembers { conv, by, add, remove, at_seq: None, error }
         };
         let context = OpContext { process, node: 0, transport: OpTransport::Rest };

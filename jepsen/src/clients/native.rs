@@ -181,8 +181,11 @@ impl NativeClient {
             ClientEvent::Message(message) => {
                 let Some(chat) = shared.chat_index(&message.conversation) else { return };
                 let entry = shared.history_entry(&message);
-                let (seq, from, order, hash, chain) =
-                    (entry.seq, entry.from, entry.order, entry.hash, entry.chain);
+                let seq = entry.seq;
+                let from = entry.from;
+                let order = entry.order;
+                let hash = entry.hash;
+                let chain = entry.chain;
                 let conv = shared.conv_refs[chat];
                 shared.recorder.record_observation(
                     node,
@@ -380,10 +383,11 @@ impl NativeClient {
 
     fn record_send(&self, pending: &PendingSend, kind: OpKind, seq: u64, error: Option<&str>) {
         let recorder = &self.shared.recorder;
-        let (conv, device) =
-            (self.shared.conv_refs[pending.chat], self.shared.slots[self.actor].device);
+        let conv = self.shared.conv_refs[pending.chat];
+        let device = self.shared.slots[self.actor].device;
         let error = error.map(|code| recorder.error_code(code));
-        let (order, hash) = (pending.order, pending.hash);
+        let order = pending.order;
+        let hash = pending.hash;
         let context = OpContext { node: self.node.load(Ordering::Relaxed), ..pending.context };
         recorder.record(
             context,
@@ -420,14 +424,16 @@ impl NativeClient {
         let Some(client) = self.client() else { return false };
         let shared = &self.shared;
         let chat = shared.population.actors[self.actor].chats[chat_index];
-        let (conv, device) = (shared.conv_refs[chat], shared.slots[self.actor].device);
+        let conv = shared.conv_refs[chat];
+        let device = shared.slots[self.actor].device;
         let value = |error| OpValue::Confirm { conv, device, seq, read, error };
         shared.recorder.record(self.op_context(*process), OpKind::Invoke, value(None));
         match client.confirm(shared.population.chats[chat].id, Seq(seq), read).await {
             Ok(cursors) => {
                 let context = self.op_context(*process);
                 shared.recorder.record(context, OpKind::Ok, value(None));
-                let (delivered, read) = (cursors.delivered.0, cursors.read.0);
+                let delivered = cursors.delivered.0;
+                let read = cursors.read.0;
                 shared.recorder.record_observation(
                     context.node,
                     self.transport,

@@ -195,11 +195,13 @@ impl Population {
             offline: false,
             reconnects_often: false,
         });
-        let (one, other) = (number % 2, (number + 1) % 2);
+        let one = number % 2;
+        let other = (number + 1) % 2;
         self.add_direct(one, actor);
         let group = GroupId::parse(&format!("gu{number}-{seed:x}"))
             .expect("the generated group id is valid");
-        let (id, members) = (ConversationId::group(&group), vec![one, other, actor]);
+        let id = ConversationId::group(&group);
+        let members = vec![one, other, actor];
         self.add_chat(ChatSpec {
             id,
             group: Some(group),
@@ -253,7 +255,9 @@ pub(crate) fn unnumbered_message_id(credentials: &Credentials, chat: usize, numb
 /// harness did not generate the id.
 pub(crate) fn parse_message_id(id: &str) -> Option<(&str, u64)> {
     let mut parts = id.split('.');
-    let (device, _chat, order) = (parts.next()?, parts.next()?, parts.next()?);
+    let device = parts.next()?;
+    let _chat = parts.next()?;
+    let order = parts.next()?;
     let digits = order.trim_end_matches(|c: char| !c.is_ascii_digit());
     Some((device, digits.parse().ok()?))
 }
@@ -265,7 +269,8 @@ mod tests {
     #[test]
     fn population_is_determined_by_seed() {
         let workload = Workload::default();
-        let (one, same) = (Population::new(&workload, 5), Population::new(&workload, 5));
+        let one = Population::new(&workload, 5);
+        let same = Population::new(&workload, 5);
         let ids = |population: &Population| {
             population.chats.iter().map(|chat| chat.id).collect::<Vec<_>>()
         };

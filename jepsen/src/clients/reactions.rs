@@ -55,14 +55,16 @@ pub(crate) fn start(shared: &Arc<SharedState>, seed: u64, tasks: &mut JoinSet<()
 
 async fn reaction_loop(shared: Arc<SharedState>, task: u64, mut rng: SeededRng) {
     let mean_ms = 1_000_000 * REACTION_TASKS / u64::from(shared.plan.workload.reactions);
-    let (mut process, mut number) = (shared.recorder.new_process(), 0);
+    let mut process = shared.recorder.new_process();
+    let mut number = 0;
     loop {
         shared.sleep_unless_stopped(rng.duration_between(mean_ms / 2, mean_ms * 3 / 2)).await;
         if shared.is_stopping() {
             return;
         }
         let chat = rng.index(shared.population.chats.len());
-        let (spec, head) = (&shared.population.chats[chat], shared.head(chat));
+        let spec = &shared.population.chats[chat];
+        let head = shared.head(chat);
         let actor = *rng.pick(&spec.members);
         // A removed member cannot see messages, and encrypted conversations carry reactions inside
         // their ciphertext.
@@ -70,7 +72,8 @@ async fn reaction_loop(shared: Arc<SharedState>, task: u64, mut rng: SeededRng) 
             continue;
         }
         number += 1;
-        let (seq, name) = (1 + rng.below(head), format!("{task}.{number}"));
+        let seq = 1 + rng.below(head);
+        let name = format!("{task}.{number}");
         if react(&shared, process, &ReactionRequest { chat, actor, seq, name }, &mut rng).await {
             process = shared.recorder.new_process();
         }
@@ -85,7 +88,8 @@ async fn react(
     request: &ReactionRequest,
     rng: &mut SeededRng,
 ) -> bool {
-    let (conv, device) = (shared.conv_refs[request.chat], shared.slots[request.actor].device);
+    let conv = shared.conv_refs[request.chat];
+    let device = shared.slots[request.actor].device;
     let hash = payload_hash(shared.population.actors[request.actor].user.as_str(), &request.name);
     let context = OpContext { process, node: 0, transport: OpTransport::Rest };
     let record = |kind, number, code: Option<&str>| {
@@ -146,7 +150,8 @@ pub(crate) async fn final_reads(shared: &SharedState, deadline: Instant) -> Vec<
     if shared.plan.workload.reactions == 0 {
         return Vec::new();
     }
-    let (nodes, chats) = (shared.plan.final_nodes, shared.population.chats.len());
+    let nodes = shared.plan.final_nodes;
+    let chats = shared.population.chats.len();
     let targets = (0..nodes).flat_map(|node| (0..chats).map(move |chat| (node, chat)));
     let reads = targets.map(|(node, chat)| read_changes(shared, node, chat, deadline));
     let missing: Vec<Option<String>> =
@@ -180,11 +185,14 @@ async fn read_changes(
             }
         };
         for change in page["changes"].as_array().into_iter().flatten() {
-            let (by, reaction) = (change["by"].as_str(), change["reaction"].as_str());
+            let by = change["by"].as_str();
+            let reaction = change["reaction"].as_str();
             let (Some(by), Some(reaction)) = (by, reaction) else { continue };
-            let (conv, hash) = (shared.conv_refs[chat], payload_hash(by, reaction));
+            let conv = shared.conv_refs[chat];
+            let hash = payload_hash(by, reaction);
             let number = change["change"].as_u64().unwrap_or(0);
-            let (seq, what) = (change["sequence"].as_u64().unwrap_or(0), ChangeKind::Reacted);
+            let seq = change["sequence"].as_u64().unwrap_or(0);
+            let what = ChangeKind::Reacted;
             shared.recorder.record_observation(
                 replica,
                 OpTransport::Rest,

@@ -138,7 +138,8 @@ async fn read_page(
     (chat, actor, node): (usize, usize, usize),
     (level, after): (ReadLevel, u64),
 ) -> bool {
-    let (conv, device) = (shared.conv_refs[chat], shared.slots[actor].device);
+    let conv = shared.conv_refs[chat];
+    let device = shared.slots[actor].device;
     let context = OpContext {
         process: *process,
         node: u8::try_from(node + 1).unwrap_or(0),
@@ -212,7 +213,8 @@ async fn presence_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
     while !shared.is_stopping() {
         wait_for_tick(&mut next, u64::from(shared.plan.workload.presence), 1).await;
         let chat = &shared.population.chats[rng.index(shared.population.chats.len())];
-        let (observer, user) = (chat.members[0], *rng.pick(&chat.members[1..]));
+        let observer = chat.members[0];
+        let user = *rng.pick(&chat.members[1..]);
         let node = rng.index(shared.plan.nodes.len());
         query_presence(&shared, node, observer, user).await;
     }
@@ -225,7 +227,8 @@ async fn query_presence(shared: &SharedState, node: usize, observer: usize, user
         format!("/v1/presence/{}", percent_encode(shared.population.actors[user].user.as_str()));
     if let RestResult::Success(response) = http_get(shared, node, observer, &path).await {
         let observer = shared.slots[observer].device;
-        let (user_ref, online) = (shared.slots[user].user, response["online"] == Value::Bool(true));
+        let user_ref = shared.slots[user].user;
+        let online = response["online"] == Value::Bool(true);
         let node = u8::try_from(node + 1).unwrap_or(0);
         shared.recorder.record_observation(
             node,

@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn run_with_live_owner_is_not_cleaned_up() {
         let dir = tempfile::tempdir().expect("the directory should be created");
-        let (live, dead) = (dir.path().join("sj-mine"), dir.path().join("sj-dead"));
+        let live = dir.path().join("sj-mine");
+        let dead = dir.path().join("sj-dead");
         for run_dir in [&live, &dead] {
             fs::create_dir(run_dir).expect("the directory should be created");
         }

@@ -79,7 +79,8 @@ pub(super) fn write_bootstrap_config(
     data_dir: &Path,
 ) -> Result<PathBuf, HarnessError> {
     let path = run_dir.join(format!("{}.toml", Host::Node(node).name()));
-    let (shards, replication) = (plan.shards, plan.replication.min(plan.nodes));
+    let shards = plan.shards;
+    let replication = plan.replication.min(plan.nodes);
     let cluster = format!(
         "\n[cluster]\nopen_registration = true\nshards = {shards}\nreplication = {replication}\n\n"
     );

@@ -14,7 +14,8 @@ impl Cluster {
     /// no node.
     pub(super) fn bootstrap_with_init(&mut self) -> Result<(), HarnessError> {
         let file = files::write_bootstrap_config(&self.plan, &self.run_dir, 1, &self.data_dir(1))?;
-        let (file, others) = (file.display().to_string(), (self.node_count() - 1).to_string());
+        let file = file.display().to_string();
+        let others = (self.node_count() - 1).to_string();
         let synod = self.plan.synod.display().to_string();
         let output =
             shell::run(&synod, &["init", "--config", &file, "--others", &others, "--json"])?;
@@ -79,7 +80,8 @@ impl Cluster {
             remaining.ok_or_else(|| HarnessError::new("the plan has no more nodes to add"))?;
         let node = self.node_count() + 1;
         self.create_node(node)?;
-        (self.plan.nodes, self.plan.joining_nodes) = (node, remaining);
+        self.plan.nodes = node;
+        self.plan.joining_nodes = remaining;
         Ok(node)
     }
 
@@ -94,7 +96,8 @@ impl Cluster {
             node.cgroups.remove();
             node.disk.remove(self.keep_disks);
         }
-        (self.plan.nodes, self.plan.joining_nodes) = (number - 1, self.plan.joining_nodes + 1);
+        self.plan.nodes = number - 1;
+        self.plan.joining_nodes += 1;
         Ok(())
     }
 

@@ -50,7 +50,8 @@ impl Node {
         namespace: Namespace,
         shim_library: Option<&Path>,
     ) -> Result<Self, HarnessError> {
-        let (run_dir, name) = (plan.run_dir(), Host::Node(id).name());
+        let run_dir = plan.run_dir();
+        let name = Host::Node(id).name();
         let shim = shim_library
             .map(|shim_library| Shim::open(&run_dir, &name, shim_library.to_owned()))
             .transpose()?;

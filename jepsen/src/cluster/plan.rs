@@ -201,11 +201,13 @@ mod tests {
     fn max_failures_leaves_a_quorum() {
         let mut plan = ClusterPlan::new("x", "r1");
         for (nodes, max_failures) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
-            (plan.nodes, plan.replication) = (nodes, nodes);
+            plan.nodes = nodes;
+            plan.replication = nodes;
             assert_eq!(plan.max_failures(), max_failures);
             assert!((nodes - max_failures) * 2 > nodes);
         }
-        (plan.nodes, plan.replication) = (7, 3);
+        plan.nodes = 7;
+        plan.replication = 3;
         assert_eq!(plan.max_failures(), 1);
     }
 }

@@ -163,7 +163,8 @@ impl ClusterProbe {
     /// `other`.
     #[must_use]
     pub fn considers_alive(&self, node: u8, other: u8) -> Option<bool> {
-        let (status, other) = (self.status(node).ok()?, self.ids.latest_id(other));
+        let status = self.status(node).ok()?;
+        let other = self.ids.latest_id(other);
         status.nodes.iter().find(|peer| peer.id == other).map(|peer| peer.alive)
     }
 
@@ -181,7 +182,8 @@ impl ClusterProbe {
 
 /// Fetches `path` from an operations port and returns the status code and body.
 pub(crate) fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, Vec<u8>)> {
-    let (url, addresses) = (format!("http://{address}{path}"), [address]);
+    let url = format!("http://{address}{path}");
+    let addresses = [address];
     let get = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let request = plain_request(Method::GET, &url, &addresses, None, "");
@@ -267,7 +269,8 @@ mod tests {
         let majority_leaders = |statuses: &[NodeStatus], nodes| {
             super::majority_leaders(statuses, nodes, |id| NodeIdMap::default().node_number(id))
         };
-        let (two, three) = (status_naming(2, Some(2), 6), status_naming(3, Some(2), 6));
+        let two = status_naming(2, Some(2), 6);
+        let three = status_naming(3, Some(2), 6);
         let statuses = [status_naming(1, Some(1), 5), two.clone(), three];
         assert_eq!(majority_leaders(&statuses, 3), BTreeMap::from([(3, (2, 6))]));
         assert_eq!(majority_leaders(&statuses, 5), BTreeMap::new());

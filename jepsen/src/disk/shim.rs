@@ -84,9 +84,11 @@ impl Shim {
     /// # Errors
     /// If compilation fails, for example because no C compiler is installed.
     pub fn build(run_dir: &Path) -> Result<PathBuf, HarnessError> {
-        let (source, library) = (run_dir.join("shim.c"), run_dir.join("shim.so"));
+        let source = run_dir.join("shim.c");
+        let library = run_dir.join("shim.so");
         std::fs::write(&source, SHIM_SOURCE).context(source.display())?;
-        let (from, to) = (source.to_string_lossy(), library.to_string_lossy());
+        let from = source.to_string_lossy();
+        let to = library.to_string_lossy();
         shell::run("cc", &["-O2", "-shared", "-fPIC", "-o", &*to, &*from, "-ldl"])
             .map_err(|error| error.with_context("building the shim (install a C compiler: gcc)"))?;
         Ok(library)
@@ -186,7 +188,8 @@ impl Shim {
             let since = i64::try_from(now_ns()).unwrap_or(i64::MAX) - settings.drift_from_ns;
             let gained = i128::from(since) * i128::from(settings.mono_drift_ppm) / 1_000_000;
             settings.mono_gained_ns += i64::try_from(gained).unwrap_or(0);
-            (settings.mono_drift_ppm, settings.drift_from_ns) = (0, 0);
+            settings.mono_drift_ppm = 0;
+            settings.drift_from_ns = 0;
         })
     }
 

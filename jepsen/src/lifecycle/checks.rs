@@ -93,9 +93,11 @@ pub(super) fn max_cpu_usage(cluster: &LocalCluster) -> Result<f64, String> {
         let nodes = cluster.node_ids().into_iter();
         nodes.map(|node| cluster.counter_value(node, "process_cpu_seconds_total")).collect()
     };
-    let (started, before) = (Instant::now(), seconds()?);
+    let started = Instant::now();
+    let before = seconds()?;
     sleep(IDLE_MEASUREMENT_TIME);
-    let (elapsed, after) = (started.elapsed(), seconds()?);
+    let elapsed = started.elapsed();
+    let after = seconds()?;
     let max_seconds =
         after.iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     Ok(max_seconds / elapsed.as_secs_f64())

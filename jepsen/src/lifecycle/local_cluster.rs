@@ -139,7 +139,8 @@ impl LocalCluster {
 
     /// Runs `synod bench send` with messages of `bytes` bytes and returns its JSON report.
     fn bench(&self, seconds: u64, bytes: u64) -> Result<Value, String> {
-        let (duration, size) = (format!("{seconds}s"), bytes.to_string());
+        let duration = format!("{seconds}s");
+        let size = bytes.to_string();
         let args = ["bench", "send", "--clients", "64", "--duration", &duration, "--size", &size];
         self.cluster.home.run_json(&self.cluster.operator_args(&args, &self.addresses()))
     }

@@ -412,7 +412,8 @@ mod tests {
 
     #[test]
     fn mix_has_quiet_periods_and_sorted_steps() {
-        let (mut quiet, mut all) = (0, 0);
+        let mut quiet = 0;
+        let mut all = 0;
         for seed in 0..50 {
             let schedule = Schedule::generate(seed, &SPECS, ScheduleMode::Mix, &options(3, true));
             assert!(schedule.steps.is_sorted_by_key(|(at, _)| *at));

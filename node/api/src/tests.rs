@@ -40,7 +40,8 @@ async fn send(state: &Arc<ApiState>, request: Request<Body>) -> TestResponse {
         let value = response.headers().get(name)?;
         value.to_str().ok().map(str::to_owned)
     };
-    let (retry_after, media_type) = (header(header::RETRY_AFTER), header(header::CONTENT_TYPE));
+    let retry_after = header(header::RETRY_AFTER);
+    let media_type = header(header::CONTENT_TYPE);
     let status = response.status();
     assert!(status != StatusCode::METHOD_NOT_ALLOWED || header(header::ALLOW).is_some());
     let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.expect("a complete body");
@@ -283,7 +284,9 @@ async fn new_device_starts_at_the_end_unless_it_is_the_only_one() {
         device.expect("the device exists").start_seqs[&id].0
     };
     let confirm_delivery = |identity: &Identity, seq: u64| {
-        let (user, device, seq) = (identity.user.clone(), identity.device, chat::Seq(seq));
+        let user = identity.user.clone();
+        let device = identity.device;
+        let seq = chat::Seq(seq);
         let confirm = chat::Command::Confirm {
             user,
             device,
@@ -465,7 +468,8 @@ async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     let body = json!({ "groupId": "team", "members": ["bob"] });
     assert_eq!(send_json(&state, "POST", "/v1/groups", Some(&token), body).await.status, 201);
     let id = ConversationId::group(&GroupId::parse("team").expect("valid"));
-    let (by, role) = (alice.user.clone(), chat::Role::Owner);
+    let by = alice.user.clone();
+    let role = chat::Role::Owner;
     fake.apply(id, &chat::Command::SetRole { by, member: bob.clone(), role });
 
     let demote = chat::Command::SetRole {
@@ -485,7 +489,8 @@ async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     assert_problem(&add("dave", None).await, 403, "not_allowed");
 
     // An owner can demote themselves only once.
-    let (by, member) = (bob, alice.user.clone());
+    let by = bob;
+    let member = alice.user.clone();
     fake.apply(id, &chat::Command::SetRole { by, member, role });
     fake.faults.lock().push_back(InjectedFault::ResponseLost);
     let path = "/v1/groups/team/members/alice";
@@ -795,8 +800,8 @@ async fn address_with_too_many_failures_is_blocked_for_all_accounts() {
         1..auth::rate_limits::failed_sign_in_rate(runtime::config::LimitsConfig::default().sign_in)
             .burst
     {
-        let (now, origin) =
-            (tokio::time::Instant::now(), auth::rate_limits::AttemptOrigin::UnknownAddress);
+        let now = tokio::time::Instant::now();
+        let origin = auth::rate_limits::AttemptOrigin::UnknownAddress;
         state.limits.finish_password_attempt(now, &user("nobody"), None, origin, Some(false));
     }
     let wrong = post(&state, "/v1/sessions", credentials("alice", "x")).await;

@@ -66,7 +66,8 @@ pub async fn limit_request(
     request: Request,
     next: Next,
 ) -> Response {
-    let (started, extensions) = (Instant::now(), request.extensions());
+    let started = Instant::now();
+    let extensions = request.extensions();
     let throttle = Arc::new(RequestThrottle {
         state,
         class,
@@ -122,7 +123,8 @@ impl RequestThrottle {
 
     /// Charges the request, its memory and its connection to `payer`.
     fn admit(&self, payer: &Payer, identity: Option<&Identity>) -> Result<(), Problem> {
-        let (limits, now) = (&self.state.limits, Instant::now());
+        let limits = &self.state.limits;
+        let now = Instant::now();
         cost::set_budget(limits.budgets.of(payer));
         match payer {
             Payer::User(user) => self.charge_to_account(user.as_str())?,

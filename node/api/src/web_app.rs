@@ -123,7 +123,8 @@ fn content_security_policy(nodes: &[String]) -> String {
     let origins = |scheme: &str| -> String {
         nodes.iter().filter(is_address).flat_map(|node| [" ", scheme, "://", node]).collect()
     };
-    let (https, wss) = (origins("https"), origins("wss"));
+    let https = origins("https");
+    let wss = origins("wss");
     format!("{BASE_POLICY}; media-src 'self' blob:{https}; connect-src 'self'{https}{wss}")
 }
 

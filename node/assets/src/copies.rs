@@ -158,7 +158,8 @@ mod tests {
         let assets = assets_with_object_store(&fake, None);
         let body = futures::stream::iter([Ok(Bytes::from_static(b"bytes"))]);
         let id = assets.upload(request, body).await.expect("accepted").id;
-        let (local, unrecorded) = (assets.deps.local.clone(), AssetId::new([8; 16]));
+        let local = assets.deps.local.clone();
+        let unrecorded = AssetId::new([8; 16]);
         let mut writer = UploadWriter::create(&local, unrecorded).await.expect("there is space");
         writer.write(b"bytes").await.expect("there is space");
         writer.finish().await.expect("there is space");

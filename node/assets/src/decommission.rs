@@ -34,7 +34,9 @@ impl Query for ListLocalAssets {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let (mut ids, mut next, mut slots_read) = (Vec::new(), self.first_slot, 0);
+        let mut ids = Vec::new();
+        let mut next = self.first_slot;
+        let mut slots_read = 0;
         // Empty slots do not count, so a small shard takes one query.
         while next < shard.slots().end && slots_read < SLOTS_PER_STEP {
             let end = next.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
@@ -112,11 +114,13 @@ mod tests {
         let fake = FakeCluster::new();
         let shard = fake.new_local_shard(1, 0..SLOTS);
         let count_queries = || {
-            let (mut first_slot, mut queries) = (0, 0);
+            let mut first_slot = 0;
+            let mut queries = 0;
             while first_slot < SLOTS {
                 let query = ListLocalAssets { node: 1, first_slot };
                 let Ok((_, next_slot)) = query.run(&shard) else { panic!("unreadable") };
-                (first_slot, queries) = (next_slot, queries + 1);
+                first_slot = next_slot;
+                queries += 1;
             }
             queries
         };

@@ -62,7 +62,9 @@ impl AssetService {
 
     /// Streams the whole asset from peers, ignoring the local copy.
     pub(crate) fn read_from_peers(&self, id: AssetId, asset: &Asset) -> ChunkStream {
-        let (assets, sources, range) = (self.clone(), self.source_peers(id, asset), 0..asset.size);
+        let assets = self.clone();
+        let sources = self.source_peers(id, asset);
+        let range = 0..asset.size;
         AssetReader { assets, id, blob: None, sources, range }.into_stream()
     }
 

@@ -185,7 +185,8 @@ impl LocalBlobs {
     pub(crate) fn stream(&self, blob: Blob) -> BoxStream<'static, Result<Bytes, String>> {
         let local = self.clone();
         let chunks = futures::stream::unfold(0, move |offset: u64| {
-            let (local, blob) = (local.clone(), blob.clone());
+            let local = local.clone();
+            let blob = blob.clone();
             async move {
                 let remaining = blob.bytes() - offset;
                 if remaining == 0 {

@@ -34,8 +34,8 @@ pub(crate) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
     if !is_image_audio_or_video(&essence) || infer::is_mime(head, &essence) {
         return declared;
     }
-    let (is_detectable, is_image) =
-        (infer::is_mime_supported(&essence), essence.starts_with("image/"));
+    let is_detectable = infer::is_mime_supported(&essence);
+    let is_image = essence.starts_with("image/");
     match infer::get(head).map(|found| found.mime_type()) {
         Some(found @ ("image/jpeg" | "image/png" | "image/gif" | "image/webp")) => found,
         Some(found) if is_image_audio_or_video(found) => {

@@ -94,7 +94,8 @@ impl AssetService {
         if !self.deps.cluster.is_leader(SWEEPER_SLOT) {
             return;
         }
-        let (mut listing, mut batch) = (objects.list(), Vec::new());
+        let mut listing = objects.list();
+        let mut batch = Vec::new();
         while let Some(object) = listing.next().await {
             match object {
                 Ok(object) => batch.push(object),

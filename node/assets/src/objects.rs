@@ -128,7 +128,8 @@ impl ObjectStoreClient {
         let _guard = cancelled.clone().drop_guard();
         // Most streams panic if they are polled after their end.
         let source = source.fuse().boxed();
-        let (this, path) = (self.clone(), self.path_of(name));
+        let this = self.clone();
+        let path = self.path_of(name);
         // Use a separate task, so that the upload is still aborted in the store if the caller is
         // dropped.
         let transfer = tokio::spawn(async move {

@@ -259,7 +259,8 @@ impl UploadSession {
     }
 
     async fn append(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Problem> {
-        let (next, size) = (self.offset(), self.upload.size);
+        let next = self.offset();
+        let size = self.upload.size;
         if offset != next {
             let detail = format!("the upload continues at offset {next}");
             return Err(Problem::new(ProblemCode::OffsetMismatch, detail).with_expected(next));

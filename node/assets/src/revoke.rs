@@ -77,7 +77,8 @@ impl AssetService {
 
     /// Checks the grants of all assets in the shards that this node leads.
     async fn revoke_all(&self) {
-        let (mut grants, mut count) = (GrantsByConversation::new(), 0);
+        let mut grants = GrantsByConversation::new();
+        let mut count = 0;
         for first in (0..chat::SLOTS).step_by(usize::from(SLOTS_PER_STEP)) {
             sleep(self.sweep_step_interval()).await;
             let end = first + SLOTS_PER_STEP;
@@ -153,7 +154,8 @@ impl AssetService {
         for (&conversation, assets) in &grants {
             keys.extend(assets.keys().map(|&asset| Grant { conversation, asset }));
         }
-        let (mut unreferenced, mut unanswered) = (GrantsByConversation::new(), 0_usize);
+        let mut unreferenced = GrantsByConversation::new();
+        let mut unanswered = 0_usize;
         for batch in keys.chunks(LOOKUPS_PER_BATCH) {
             let answers = read_each(&self.deps.shards, recency, &IsReferenced, batch).await;
             for (&Grant { conversation, asset }, answer) in batch.iter().zip(answers) {

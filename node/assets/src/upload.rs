@@ -77,7 +77,9 @@ impl AssetService {
     /// Checks the size limit, the owner's quota and that the owner's shard has a quorum. Runs
     /// before any data is read, so the client does not send data that cannot be stored.
     async fn check_upload_allowed(&self, request: &UploadRequest) -> Result<(), Problem> {
-        let (owner, size, limit) = (&request.owner, request.size.unwrap_or(0), request.quota_bytes);
+        let owner = &request.owner;
+        let size = request.size.unwrap_or(0);
+        let limit = request.quota_bytes;
         self.check_size(size)?;
         let barrier = self.deps.shards.router().read_barrier(owner.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))?;
@@ -166,7 +168,8 @@ impl AssetService {
             tracing::warn!(%error, %id, "cannot remove the data of a failed upload or deleted asset");
         }
         // In the background, so the response is not delayed.
-        let (assets, owner) = (self.clone(), owner.clone());
+        let assets = self.clone();
+        let owner = owner.clone();
         self.spawn(async move {
             assets.remove_object(id).await;
             if let Err(problem) = assets.release_quota(&owner, id).await {

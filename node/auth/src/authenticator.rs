@@ -44,7 +44,8 @@ impl VerifiedToken {
         let Identity { user, device } = self.identity();
         let is_active = profile.check_session(user, *device).is_ok();
         let Self::External(ExternalToken { issued_at, name, .. }) = self else { return is_active };
-        let (display_name, applied) = (&profile.display_name, profile.issuer_name.as_ref());
+        let display_name = &profile.display_name;
+        let applied = profile.issuer_name.as_ref();
         is_active
             && profile.device(*device).is_some_and(|device| !device.is_revoked(*issued_at))
             && name.as_ref().is_none_or(|claim| !claim.is_news(display_name, applied))

@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn json_inside_a_string_of_a_header_is_never_parsed() {
-        let (key, validation) =
-            (DecodingKey::from_ed_der(&[1; 32]), Validation::new(Algorithm::EdDSA));
+        let key = DecodingKey::from_ed_der(&[1; 32]);
+        let validation = Validation::new(Algorithm::EdDSA);
         for nested in KEYS.map(nested) {
             let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","x":{nested}}}"#));
             for token in [format!("{header}.e30.AA"), format!("e30.{header}.e30.AA")] {

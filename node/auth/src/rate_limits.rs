@@ -297,7 +297,8 @@ mod tests {
         let sign_in = RateLimit { per_second: 1, burst: 1 };
         let limits =
             RateLimits::new(&config::LimitsConfig { sign_in, ..config::LimitsConfig::default() });
-        let (one, two) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
+        let one = Some(IpAddr::from([10, 0, 0, 1]));
+        let two = Some(IpAddr::from([10, 0, 0, 2]));
         let now = Instant::now();
         let take = |address| limits.charge_address(now, RequestClass::SignIn, address).remaining;
         assert!(take(one).is_ok());
@@ -333,7 +334,8 @@ mod tests {
 
     #[tokio::test]
     async fn password_spraying_blocks_the_address_for_all_accounts() {
-        let (limits, defaults) = (RateLimits::default(), config::LimitsConfig::default());
+        let limits = RateLimits::default();
+        let defaults = config::LimitsConfig::default();
         let [attacker, bystander] = [1, 2].map(|last| Some(IpAddr::from([10, 0, 0, last])));
         let now = Instant::now();
         let user = |n: u32| UserId::parse(&format!("user-{n}")).expect("valid");

@@ -410,7 +410,9 @@ impl RefreshToken {
             return None;
         }
         let mut parts = text.splitn(4, '.');
-        let (user, device, secret) = (parts.next()?, parts.next()?, parts.next()?);
+        let user = parts.next()?;
+        let device = parts.next()?;
+        let secret = parts.next()?;
         let user = String::from_utf8(URL_SAFE_NO_PAD.decode(user).ok()?).ok()?;
         let identity = Identity { user: UserId::parse(&user).ok()?, device: device.parse().ok()? };
         let secret = URL_SAFE_NO_PAD.decode(secret).ok()?.try_into().ok()?;

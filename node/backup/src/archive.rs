@@ -43,7 +43,8 @@ impl ArchiveSegment {
 
     pub(crate) fn parse(id: BackupId) -> Option<Self> {
         let mut parts = id.as_str().split('-').map(|part| part.parse::<u64>().ok());
-        let (since_ms, at_ms) = (parts.next()??, parts.next()??);
+        let since_ms = parts.next()??;
+        let at_ms = parts.next()??;
         Some(Self { id, since_ms, at_ms })
     }
 }

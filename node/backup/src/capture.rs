@@ -130,7 +130,8 @@ impl BackupCapture {
         }
         let mut user_chunks = Vec::new();
         for section in &mut sections {
-            let (id, slots) = (GroupId(section.group), section.first_slot..section.end_slot);
+            let id = GroupId(section.group);
+            let slots = section.first_slot..section.end_slot;
             let copy = self.copy_shard(id, &slots, Pass::Users, writer, &mut limiter);
             let position;
             (position, writer) = Box::pin(copy).await?;
@@ -290,7 +291,8 @@ impl BackupCapture {
         let Ok(mut bytes) = self.assets.read_range(id, asset, 0..asset.size).await else {
             return Ok((None, writer));
         };
-        let (mut data_chunks, mut buffer) = (Vec::new(), BytesMut::new());
+        let mut data_chunks = Vec::new();
+        let mut buffer = BytesMut::new();
         let mut hash = Context::new(&SHA256);
         loop {
             let received = match bytes.next().await {
@@ -348,7 +350,8 @@ impl ChunkWriter {
     /// Forgets the rows of the current section.
     fn discard_section(&mut self) {
         self.repo.count_discarded(&std::mem::take(&mut self.chunks));
-        (self.chunker, self.rows) = (RowChunker::default(), 0);
+        self.chunker = RowChunker::default();
+        self.rows = 0;
     }
 }
 
@@ -377,7 +380,8 @@ async fn copy_rows(
         if written.is_err() {
             return (written, returned);
         }
-        (source, writer) = (rest, returned);
+        source = rest;
+        writer = returned;
         limiter.throttle(bytes_read).await;
     }
 }
@@ -530,7 +534,9 @@ mod tests {
     #[test]
     fn asset_chunk_boundaries_do_not_depend_on_read_sizes() {
         let lengths = |bytes: usize, read_size: usize| {
-            let (mut buffer, mut lengths, mut remaining) = (BytesMut::new(), Vec::new(), bytes);
+            let mut buffer = BytesMut::new();
+            let mut lengths = Vec::new();
+            let mut remaining = bytes;
             loop {
                 let read_bytes = remaining.min(read_size);
                 remaining -= read_bytes;
@@ -571,7 +577,8 @@ mod tests {
         let mut config = None;
         apply(&mut config, 0, "", &bootstrap);
         let original = config.clone().expect("bootstrapped");
-        let (group, to) = (GroupId(2), GroupId(3));
+        let group = GroupId(2);
+        let to = GroupId(3);
         let frozen = Command::FreezeShard { group, frozen: true };
         let mut other = config.clone();
         apply(&mut other, 0, "", &frozen);

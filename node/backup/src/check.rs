@@ -98,8 +98,9 @@ pub(crate) fn check_slot(
 
 impl<'a> StateChecker<'a> {
     fn new(tables: &'a dyn Tables, is_local: &'a dyn Fn(u16) -> bool) -> Self {
-        let (report, conversations, fixes) =
-            (CheckReport::default(), BTreeMap::new(), Batch::new());
+        let report = CheckReport::default();
+        let conversations = BTreeMap::new();
+        let fixes = Batch::new();
         Self { tables, is_local, report, slot: 0, conversations, user: None, fixes }
     }
 
@@ -239,7 +240,8 @@ impl StateChecker<'_> {
         match key {
             Key::Head(id) => {
                 let head = row::decode_head(value)?;
-                let (seq, change) = (Seq(0), ChangeNumber(0));
+                let seq = Seq(0);
+                let change = ChangeNumber(0);
                 let progress = ConversationProgress {
                     head,
                     seq,
@@ -459,7 +461,8 @@ impl StateChecker<'_> {
         let blocks = blocks.and_then(|row| row::decode_blocks(&row).ok()).unwrap_or_default();
         Ok(row::decode_block_list_entry(value).map(|entry| {
             if entry.changed_at > blocks.changed_at {
-                let (blocked, changed_at) = (blocks.has_blocked(user, other), blocks.changed_at);
+                let blocked = blocks.has_blocked(user, other);
+                let changed_at = blocks.changed_at;
                 let entry = chat::BlockListEntry { blocked, changed_at };
                 self.queue_fix(key, row::encode_block_list_entry(&entry));
             }
@@ -473,7 +476,8 @@ impl StateChecker<'_> {
             return Ok(());
         };
         let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
-        let (to, at) = (ListTarget::Group(group.clone()), head.created_at);
+        let to = ListTarget::Group(group.clone());
+        let at = head.created_at;
         let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
         let key = keys::list_entry(user, id);
         if !head.deleted && self.tables.get(&key)?.is_none() {

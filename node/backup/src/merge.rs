@@ -95,7 +95,9 @@ pub fn merge(
 impl<'a> MergePlan<'a> {
     fn new(survivors: &'a [SurvivorDir], sources: &MergeSources) -> Result<Self, Error> {
         let backup = sources.backup.as_ref().map(plan_restore).transpose()?;
-        let (mut configs, mut copies, mut nodes) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut configs = Vec::new();
+        let mut copies = Vec::new();
+        let mut nodes = BTreeSet::new();
         for survivor in survivors {
             let report = survivor.build_report()?;
             if !nodes.insert(report.node) {
@@ -215,7 +217,8 @@ impl<'a> MergePlan<'a> {
             let survivor = survivors.find(|dir| copy.source == CopySource::Node(dir.config.node));
             let source = survivor.map(|survivor| &survivor.opened).or(backup);
             let source = source.expect("a copy is in a survivor's directory or in the backup");
-            let (group, slots) = (GroupId(copy.group), copy.slots.clone());
+            let group = GroupId(copy.group);
+            let slots = copy.slots.clone();
             offline::copy_replica((&source.tables, &source.journal), target, group, slots)?;
         }
         Ok(())
@@ -230,7 +233,8 @@ fn copies_in_backup(backup: &RestorePlan, config: &ClusterConfig) -> Vec<ShardCo
         let manifests = std::iter::once(&backup.manifest).chain(last_segment);
         let sections = manifests.filter_map(|manifest| manifest.group(group));
         if let Some((term, index)) = sections.map(|at| (at.term, at.users_index)).max() {
-            let (source, history_epoch) = (CopySource::Backup, config.history_epoch);
+            let source = CopySource::Backup;
+            let history_epoch = config.history_epoch;
             copies.push(ShardCopy { source, history_epoch, group, slots, term, index });
         }
     }

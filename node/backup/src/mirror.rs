@@ -255,9 +255,10 @@ mod tests {
 
     #[tokio::test]
     async fn mirror_follows_the_directory_and_round_trips() {
-        let (dir, fetched_dir) =
-            (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("one"));
-        let (root, objects) = (dir.path(), ObjectStoreClient::in_memory());
+        let dir = tempfile::tempdir().expect("one");
+        let fetched_dir = tempfile::tempdir().expect("one");
+        let root = dir.path();
+        let objects = ObjectStoreClient::in_memory();
         for (name, text) in
             [(CHUNK, "chunk"), (MAC_PATH, "mark"), (MANIFEST_PATH, "list"), ("LOCK", "")]
         {

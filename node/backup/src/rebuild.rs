@@ -62,7 +62,8 @@ pub(crate) fn initialize_groups(
     record: &AuditRecord,
     last_index: impl Fn(GroupId) -> u64,
 ) -> Result<RebuiltState, Error> {
-    let (mut groups, mut batch) = (BTreeMap::new(), Batch::new());
+    let mut groups = BTreeMap::new();
+    let mut batch = Batch::new();
     for id in config.groups() {
         let members: BTreeSet<NodeId> = config.replicas(id).iter().copied().collect();
         let initial = raft::bootstrap_state(&members, last_index(id) + 1);
@@ -145,7 +146,8 @@ impl BackupReader<'_> {
         let last = replay.last_segment().unwrap_or(*self).cluster_config()?;
         if last.shards.len() > config.shards.len() {
             // A split requires the feature level at which it was made.
-            (config.shards, config.raised) = (last.shards, last.raised);
+            config.shards = last.shards;
+            config.raised = last.raised;
         }
         Ok(config)
     }

@@ -179,7 +179,8 @@ impl LogReplay {
         }
         let mut shards = ShardReplays { all: BTreeMap::new(), tables, holders };
         for section in backup.groups.iter().filter(|section| section.group != 0) {
-            let (group, slots) = (GroupId(section.group), section.first_slot..section.end_slot);
+            let group = GroupId(section.group);
+            let slots = section.first_slot..section.end_slot;
             let bounds = self.bounds(group, ShardIndexes::from_section(section))?;
             shards
                 .all
@@ -222,7 +223,8 @@ impl LogReplay {
             return Err(self.damaged("a chunk that should hold entries holds something else"));
         };
         for entry in entries {
-            let (group, index) = (entry.group, entry.index);
+            let group = entry.group;
+            let index = entry.index;
             let gap_error = || {
                 self.damaged(format!("group {group}: the entries before index {index} are missing"))
             };
@@ -233,7 +235,8 @@ impl LogReplay {
             }
             if !shard.splits.is_empty() {
                 shard.apply()?;
-                let (splits, past_target) = (std::mem::take(&mut shard.splits), shard.past_target);
+                let splits = std::mem::take(&mut shard.splits);
+                let past_target = shard.past_target;
                 self.open_split_groups(splits, (index, past_target), shards)?;
             }
         }
@@ -337,8 +340,8 @@ impl ShardReplay {
         bounds: ReplayBounds,
         tables: Arc<dyn Tables>,
     ) -> Result<Self, Error> {
-        let (machine, next_index) =
-            (ShardStateMachine::open_offline(group, slots, tables)?, bounds.base.conversations + 1);
+        let machine = ShardStateMachine::open_offline(group, slots, tables)?;
+        let next_index = bounds.base.conversations + 1;
         Ok(Self {
             machine,
             bounds,

@@ -198,7 +198,8 @@ impl RowSource {
 
 impl RemoteView {
     async fn next_page(&mut self) -> Result<Option<Page>, Error> {
-        let (node, group) = (self.node, self.group);
+        let node = self.node;
+        let group = self.group;
         let response = self.deps.peers.request(node, &self.next, PAGE_TIMEOUT).await;
         self.next.page += 1;
         let page = response.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
@@ -251,7 +252,8 @@ impl ShardReplicas {
         let this = self.clone();
         let answer = move |shard: LocalShard| this.clone().open_local_view(pass, shard);
         let (view, status) = Box::pin(self.call_with_retries(group, &request, answer)).await?;
-        let (node, next) = (NodeId(status.node), ReadPage { view, page: 0 });
+        let node = NodeId(status.node);
+        let next = ReadPage { view, page: 0 };
         let source = if node == self.deps.node {
             let reader = self.views.lock().take(view, 0);
             let closed = || Error::Unavailable(format!("the view of shard {group} was closed"));
@@ -271,7 +273,8 @@ impl ShardReplicas {
         group: GroupId,
         slots: Range<u16>,
     ) -> Result<AppliedPosition, Error> {
-        let (request, this) = (GetStatus { slot: slots.start }, self.clone());
+        let request = GetStatus { slot: slots.start };
+        let this = self.clone();
         let answer = move |shard: LocalShard| ready(this.local_status(&shard));
         let status = Box::pin(self.call_with_retries(group, &request, answer)).await?;
         status.position_in(group, &slots)
@@ -425,7 +428,8 @@ impl ShardReplicas {
     /// Reads only applied entries, because later ones may still be overwritten. Leaves out the
     /// commands that changed nothing.
     async fn read_local_log(self, request: ReadLog) -> Result<Payloads<Bytes>, String> {
-        let (group, Range { start, end }) = (GroupId(request.group), request.indexes);
+        let group = GroupId(request.group);
+        let Range { start, end } = request.indexes;
         let shard = self.local_group(group).ok_or_else(|| "it has no replica".to_owned())?;
         let end = end.min(shard.applied_index() + 1);
         if start >= end {

@@ -67,7 +67,8 @@ pub struct ListedBackup {
 /// # Errors
 /// If the directory cannot be read.
 pub fn list(root: &Path) -> Result<Vec<ListedBackup>, Error> {
-    let (mut listed, mut started_at_ms) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut started_at_ms = 0;
     for id in candidate_ids(root)? {
         let path = root.join(id.as_str()).join(MANIFEST_FILE);
         match read_bounded(&path, MANIFEST_BYTES_MAX) {
@@ -280,7 +281,8 @@ impl BackupRepository {
         let manifest = decode_manifest(&bytes).map_err(Error::from_manifest_decode(&path))?;
         let manifest = check_id(manifest, id, &path)?;
         if manifest.key != self.key_id() {
-            let (backup, found) = (id.to_string(), self.key_id());
+            let backup = id.to_string();
+            let found = self.key_id();
             return Err(Error::WrongKey { backup, wanted: manifest.key, found });
         }
         let mac_path = dir.join(MAC_FILE);

@@ -263,7 +263,8 @@ fn run_restore(
     dry_run: bool,
 ) -> Result<RestoreResult, Error> {
     let plan = plan_restore(source)?;
-    let (old_cluster, key_file) = (plan.manifest.cluster.as_str(), Some(plan.key_file.as_path()));
+    let old_cluster = plan.manifest.cluster.as_str();
+    let key_file = Some(plan.key_file.as_path());
     let at_ms = plan.bootstrap_at_ms();
     let node =
         NewNode { config, cluster, old_cluster, key_file, at_ms, dry_run }.prepare(|staged| {
@@ -340,7 +341,8 @@ impl NewNode<'_> {
         }
         // The cluster is bootstrapped, and its state now holds the CA key.
         identity::BootstrapState::remove(config);
-        let (data, cluster) = (self.config.data.clone(), config.cluster.id.clone());
+        let data = self.config.data.clone();
+        let cluster = config.cluster.id.clone();
         Ok(PreparedNode { report, credentials, data, cluster, history_epoch })
     }
 
@@ -351,7 +353,8 @@ impl NewNode<'_> {
         config: &Config,
     ) -> Result<(RestoreSpec, NodeId, Option<NewCluster>), Error> {
         let refused = |error: &dyn std::fmt::Display| Error::Refused(error.to_string());
-        let (cluster, at_ms) = (new_cluster_id(&config.cluster.id, self.old_cluster)?, self.at_ms);
+        let cluster = new_cluster_id(&config.cluster.id, self.old_cluster)?;
+        let at_ms = self.at_ms;
         if config.is_static_cluster() {
             let nodes = config.cluster.nodes.iter().map(identity::bootstrap_node).collect();
             // No operator claim, because its expiry would differ between the bootstrap nodes. The
@@ -504,7 +507,8 @@ mod tests {
     #[test]
     fn reported_time_selects_the_same_plan_on_other_nodes() {
         let temp_dir = tempfile::tempdir().expect("a temporary directory");
-        let (dir, key) = (temp_dir.path().join("backups"), temp_dir.path().join("key"));
+        let dir = temp_dir.path().join("backups");
+        let key = temp_dir.path().join("key");
         fs::write(&key, [1; 32]).expect("writable");
         let mut repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
         let mut archive = repo.archive();

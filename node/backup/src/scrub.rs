@@ -135,7 +135,8 @@ pub(crate) async fn scrub_slot(
 ) {
     let location = format!("slot {slot}");
     let check = || {
-        let (tables, cluster) = (Arc::clone(tables), cluster.clone());
+        let tables = Arc::clone(tables);
+        let cluster = cluster.clone();
         blocking(move || check_slot(&*tables, slot, &|slot| cluster.is_local(slot)))
     };
     let mut result = check().await;

@@ -113,7 +113,8 @@ impl RunState {
     fn finish(&mut self, result: Option<Result<(), Error>>, entropy: &dyn Entropy) {
         let Self { running, failed, failures, retry_at, .. } = self;
         let ended = running.take();
-        (*failed, *retry_at) = (None, None);
+        *failed = None;
+        *retry_at = None;
         let (Some(Err(error)), Some((id, _))) = (result, ended) else {
             *failures = 0;
             return;
@@ -139,7 +140,9 @@ impl RunState {
 impl BackupService {
     /// Creates the service, without starting its schedule.
     pub fn new(deps: BackupDeps) -> Self {
-        let (started, state, archive) = (Instant::now(), Mutex::default(), Default::default());
+        let started = Instant::now();
+        let state = Mutex::default();
+        let archive = Default::default();
         Self(Arc::new(ServiceInner {
             deps,
             started,
@@ -184,7 +187,9 @@ impl BackupService {
         }
         state.running = Some((id.clone(), at));
         drop(state);
-        let (this, stop, name) = (self.clone(), deps.stop.clone(), id.clone());
+        let this = self.clone();
+        let stop = deps.stop.clone();
+        let name = id.clone();
         tokio::spawn(async move {
             // Catch panics: a backup that never finishes would block all later ones, and one that
             // stopped the node would do so whenever a backup is due.
@@ -237,7 +242,8 @@ impl BackupService {
         let manifest;
         (repo, manifest) = capture.run(repo, start, move || clock.now().0).await?;
         let settings = &self.0.deps.config.backup;
-        let (keep, min_gap_ms) = (settings.keep, settings.every_seconds.saturating_mul(1000) / 2);
+        let keep = settings.keep;
+        let min_gap_ms = settings.every_seconds.saturating_mul(1000) / 2;
         let published = blocking(move || {
             repo.publish(&manifest)?;
             Ok::<_, Error>((repo.prune(keep, min_gap_ms, manifest.ended_at_ms)?, manifest))
@@ -278,7 +284,8 @@ impl BackupService {
     /// time of the newest backup.
     async fn mirror_backups(&self, newest_ms: u64) -> Result<(), Error> {
         let config = &self.0.deps.config;
-        let (store, objects) = (config.backup.copy_to.clone(), self.open_mirror().await?);
+        let store = config.backup.copy_to.clone();
+        let objects = self.open_mirror().await?;
         let (Some(store), Some(objects)) = (store, objects) else { return Ok(()) };
         let dir = config.backup.dir(&config.data);
         let stats = mirror::push(dir, &objects, &mut None).await?;
@@ -515,7 +522,8 @@ mod tests {
 
     #[test]
     fn backup_is_due_after_the_interval_or_the_initial_delay() {
-        let (interval, long) = (Duration::from_secs(60), Duration::from_secs(3600));
+        let interval = Duration::from_secs(60);
+        let long = Duration::from_secs(3600);
         let is_due = |times: &[BackupTimes], now_ms, interval, uptime| {
             due_in(times, now_ms, interval, uptime).is_zero()
         };
@@ -535,13 +543,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_backups_back_off_exponentially() {
-        let (mut state, entropy) = (RunState::default(), SeededEntropy::new(7));
+        let mut state = RunState::default();
+        let entropy = SeededEntropy::new(7);
         let mut finish = |result| {
             state.running = Some(("one".parse().expect("valid"), Timestamp(1)));
             state.finish(Some(result), &entropy);
             (state.remaining_backoff(), state.failed.is_some())
         };
-        let (shortest, longest) = (Duration::from_secs(30), Duration::from_secs(3600));
+        let shortest = Duration::from_secs(30);
+        let longest = Duration::from_secs(3600);
         let delays: Vec<Duration> = (0..20).map(|_| finish(Err(Error::Busy)).0).collect();
         assert!((shortest / 2..=shortest).contains(&delays[0]), "{delays:?}");
         assert!(delays[7..].iter().all(|delay| (longest / 2..=longest).contains(delay)));

@@ -222,7 +222,8 @@ fn check_slot_reports_problems_without_writing() {
 
 #[test]
 fn slots_that_are_not_held_are_neither_checked_nor_expected() {
-    let (tables, slot) = (valid_tables(), direct().slot());
+    let tables = valid_tables();
+    let slot = direct().slot();
     let problems = |is_local: &dyn Fn(u16) -> bool| {
         let report = super::check::check_slot(&*tables, slot, is_local);
         report.expect("in-memory tables cannot fail").problems.len()
@@ -236,8 +237,10 @@ fn slots_that_are_not_held_are_neither_checked_nor_expected() {
 #[tokio::test(start_paused = true)]
 async fn scrub_rechecks_before_reporting() {
     let tables: Arc<dyn Tables> = valid_tables();
-    let (slot, recheck_delay) = (direct().slot(), std::time::Duration::from_secs(60));
-    let (cluster, damages) = (ClusterView::for_test(), CorruptionReports::default());
+    let slot = direct().slot();
+    let recheck_delay = std::time::Duration::from_secs(60);
+    let cluster = ClusterView::for_test();
+    let damages = CorruptionReports::default();
     super::scrub::scrub_slot(&tables, &cluster, slot, recheck_delay, &damages).await;
     assert!(damages.descriptions().is_empty());
     remove(&*tables, keys::message(direct(), Seq(5)));
@@ -256,12 +259,15 @@ async fn scrub_rechecks_before_reporting() {
 
 #[tokio::test(start_paused = true)]
 async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
-    let (tables, damages): (Arc<dyn Tables>, _) = (valid_tables(), CorruptionReports::default());
-    let (head, marker) = (keys::head(direct()), keys::installing(raft::GroupId(1)));
+    let tables: Arc<dyn Tables> = valid_tables();
+    let damages = CorruptionReports::default();
+    let head = keys::head(direct());
+    let marker = keys::installing(raft::GroupId(1));
     let row = tables.get(&head).expect("readable").expect("the head row exists");
     remove(&*tables, head.clone());
     put(&*tables, marker.clone(), Bytes::new());
-    let (cluster, recheck_delay) = (ClusterView::for_test(), std::time::Duration::from_secs(60));
+    let cluster = ClusterView::for_test();
+    let recheck_delay = std::time::Duration::from_secs(60);
     let installed = async {
         tokio::time::sleep(10 * recheck_delay).await;
         put(&*tables, head, row);
@@ -318,7 +324,8 @@ fn device_start_beyond_the_last_message_is_lowered() {
 
 #[test]
 fn user_erased_during_backup_is_erased_again() {
-    let (tables, anna) = (valid_tables(), user("anna"));
+    let tables = valid_tables();
+    let anna = user("anna");
     let read = |key: Bytes| tables.get(&key).expect("readable");
     let account =
         || row::decode_account(&read(keys::user(&anna)).expect("present")).expect("valid");
@@ -363,7 +370,8 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
 fn channel_members_are_counted_and_listed() {
     let tables = valid_tables();
     let group = GroupId::parse("news").expect("valid");
-    let (id, ben) = (ConversationId::group(&group), user("ben"));
+    let id = ConversationId::group(&group);
+    let ben = user("ben");
     let kind =
         ConversationKind::Group { group, name: String::new(), history: HistoryVisibility::All };
     let channel = Some(chat::ChannelHead { member_count: 1, membership_epoch: ChangeNumber(1) });
@@ -371,7 +379,9 @@ fn channel_members_are_counted_and_listed() {
     put(&*tables, keys::head(id), row::encode_head(&head));
     let problems = run_check(&*tables).problems;
     assert!(problems[0].contains("has 0 channel members instead of 1"), "{problems:?}");
-    let (role, joined_at, joined_change) = (Role::Member, Seq(0), ChangeNumber(0));
+    let role = Role::Member;
+    let joined_at = Seq(0);
+    let joined_change = ChangeNumber(0);
     let member = Member { role, joined_at, joined_change, passive: false };
     let stored = chat::ChannelMember { member, read: Seq(0) };
     put(&*tables, keys::channel_member(id, &ben), row::encode_channel_member(&stored));

@@ -7,8 +7,12 @@ use time::{OffsetDateTime, UtcOffset};
 /// Formats a time for use in a name that sorts chronologically: `20261123T034009Z`.
 pub(crate) fn compact(at_ms: u64) -> String {
     let at = to_datetime(at_ms);
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second) = (at.hour(), at.minute(), at.second());
+    let year = at.year();
+    let month = u8::from(at.month());
+    let day = at.day();
+    let hour = at.hour();
+    let minute = at.minute();
+    let second = at.second();
     format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
 }
 

@@ -260,7 +260,8 @@ fn plan_start(
         if has_config {
             return Ok((StartMode::Bootstrap(voters), None));
         }
-        let (shards, replication) = (config.cluster.shard_count(), config.cluster.replication);
+        let shards = config.cluster.shard_count();
+        let replication = config.cluster.replication;
         let admission = initial_admission(config, clock, entropy)?;
         let bootstrap =
             bootstrap_command(config, (nodes, shards, replication, admission), clock, entropy)?;

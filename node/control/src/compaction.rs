@@ -128,7 +128,8 @@ impl Compactor {
         let mut compacted: Option<u64> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let (started, started_at) = (Instant::now(), self.clock.now());
+            let started = Instant::now();
+            let started_at = self.clock.now();
             let GarbageStats { erased_bytes, file_bytes } = self.tables.garbage_stats();
             let garbage_bytes = erased_bytes - compacted.unwrap_or(0);
             if started < due && !is_worth_compacting(garbage_bytes, file_bytes) {
@@ -153,7 +154,8 @@ impl Compactor {
                     "compaction took over half of storage.erase_within_seconds; raise it"
                 );
             }
-            (compacted, due) = (Some(erased_bytes), started + interval);
+            compacted = Some(erased_bytes);
+            due = started + interval;
             self.record_round(started_at).await;
         }
     }

@@ -221,7 +221,8 @@ impl IdentityContents<'_> {
     /// Writes the files to a staging directory, fsyncs them, and renames the directory into place
     /// atomically.
     fn persist(&self, data: &Path) -> Result<(), IdentityError> {
-        let (staging, files) = (data.join("identity.new"), IdentityPaths::in_data_dir(data));
+        let staging = data.join("identity.new");
+        let files = IdentityPaths::in_data_dir(data);
         let io_error = |source| IdentityError::File { path: staging.clone(), source };
         if staging.exists() {
             fs::remove_dir_all(&staging).map_err(io_error)?;
@@ -300,8 +301,8 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 /// Atomically and durably replaces `path` with a file that only its owner can read.
 fn write_private(path: &Path, contents: &(impl AsRef<[u8]> + ?Sized)) -> Result<(), IdentityError> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    let (temp, dir) =
-        (path.with_extension("new"), path.parent().expect("the file has a parent directory"));
+    let temp = path.with_extension("new");
+    let dir = path.parent().expect("the file has a parent directory");
     let write = || {
         let mut options = fs::OpenOptions::new();
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temp)?;

@@ -252,7 +252,8 @@ impl SurvivorDir {
         &self,
         logs: &BTreeMap<u32, LogProgress>,
     ) -> Result<Vec<ShardCopy>, RecoverError> {
-        let (tables, node) = (&*self.opened.tables, self.config.node);
+        let tables = &*self.opened.tables;
+        let node = self.config.node;
         let mut groups: BTreeSet<GroupId> = logs.keys().copied().map(GroupId).collect();
         groups.extend(offline::stored_groups(tables)?);
         groups.remove(&GroupId::META);
@@ -273,7 +274,8 @@ impl SurvivorDir {
             let last = log.map(|log| (log.term, log.index)).max(applied);
             let last = last.filter(|(_, index)| *index > 0);
             if let Some((term, index)) = last.filter(|_| is_voter && !has_gap) {
-                let (source, history_epoch) = (CopySource::Node(node), self.cluster.history_epoch);
+                let source = CopySource::Node(node);
+                let history_epoch = self.cluster.history_epoch;
                 let group = group.0;
                 replicas.push(ShardCopy { source, history_epoch, group, slots, term, index });
             }
@@ -303,7 +305,8 @@ impl SurvivorDir {
     /// node still waits for its peers, and recovery can be repeated.
     fn recover(&self, report: &SurvivorReport, actor: &str) -> Result<(), RecoverError> {
         self.check_can_recover(report)?;
-        let (survivor, at_ms) = (NodeId(report.node), SystemClock.now().0);
+        let survivor = NodeId(report.node);
+        let at_ms = SystemClock.now().0;
         let journal = &self.opened.journal;
         let unstarted = self.unstarted_groups(report)?;
         // The rows of a split must be durable before the new group's log starts after them.
@@ -514,7 +517,8 @@ mod tests {
 
     #[test]
     fn interrupted_split_continues_with_the_survivor_as_only_voter() {
-        let (old, new) = (GroupId(1), GroupId(3));
+        let old = GroupId(1);
+        let new = GroupId(3);
         // Either the split was applied but the new group has not started, or it is only in the log.
         for is_applied in [true, false] {
             let dir = tempfile::tempdir().expect("a temporary directory");

@@ -69,7 +69,8 @@ impl SizeReporter {
         let mut shards = LedShards::new();
         let mut limiter = ByteRateLimiter::new(SCAN_BYTES_PER_SECOND);
         loop {
-            let (config, deadline) = (self.meta.config(), Instant::now() + REPORT_INTERVAL);
+            let config = self.meta.config();
+            let deadline = Instant::now() + REPORT_INTERVAL;
             self.export_metrics(&config);
             self.update_led_shards(&config, &mut shards);
             let threshold = config.split_threshold();
@@ -145,7 +146,8 @@ impl SizeReporter {
     /// Reports the sizes and loads that differ enough from those in the cluster config.
     async fn report(&self, shards: &LedShards) {
         let config = self.meta.config();
-        let (threshold, mut reports) = (config.split_threshold(), Vec::new());
+        let threshold = config.split_threshold();
+        let mut reports = Vec::new();
         for (group, LedShard { replica, tracker, load, .. }) in shards {
             let Some(shard) = config.shards.get(group) else { continue };
             let threads = self.raft_threads as u32;

@@ -80,7 +80,8 @@ impl ShardSupervisor {
     ) -> Result<(), FatalError> {
         removal::register_handler(handlers, self.raft.clone());
         self.apply_config(&self.membership.meta.config());
-        let (mut replicas, mut collector) = (tasks.sibling(), RowCollector::default());
+        let mut replicas = tasks.sibling();
+        let mut collector = RowCollector::default();
         self.run_round(&mut replicas, &mut collector).await?;
         tasks.spawn_critical("groups", async move {
             let supervise = self.supervise(&mut replicas, &mut collector);
@@ -137,7 +138,8 @@ impl ShardSupervisor {
         replicas: &mut TaskSet,
         collector: &mut RowCollector,
     ) -> Result<(), FatalError> {
-        let (config, node) = (self.membership.meta.config(), self.membership.node);
+        let config = self.membership.meta.config();
+        let node = self.membership.node;
         // Before the inventory, which must not see half of a repair that finishes meanwhile.
         let repairs = repair::pending_repairs(&config, node, &*self.tables)?;
         let mut inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
@@ -145,7 +147,8 @@ impl ShardSupervisor {
         self.start_replicas(&config, inventory.stored_starts(&config, node), replicas).await?;
         collector.set_ranges(inventory.unowned_ranges(&config));
         if !collector.is_done() {
-            let (mut moved, tables) = (std::mem::take(collector), Arc::clone(&self.tables));
+            let mut moved = std::mem::take(collector);
+            let tables = Arc::clone(&self.tables);
             *collector = self.run_blocking(move || moved.step(&*tables).map(|()| moved)).await?;
         }
         if !collector.is_done() {
@@ -169,7 +172,8 @@ impl ShardSupervisor {
     ) -> Result<(), FatalError> {
         let mut starts = Vec::new();
         for plan in plans {
-            let (id, needs_snapshot) = (plan.group, plan.needs_snapshot);
+            let id = plan.group;
+            let needs_snapshot = plan.needs_snapshot;
             let start = self.open_replica(config, plan)?;
             starts.push(async move {
                 let start = if needs_snapshot { start } else { ready(Ok(start.await?)).boxed() };
@@ -177,7 +181,8 @@ impl ShardSupervisor {
             });
         }
         for started in join_all(starts).await {
-            let ((id, start), supervisor) = (started.map_err(to_fatal)?, self.clone());
+            let (id, start) = started.map_err(to_fatal)?;
+            let supervisor = self.clone();
             replicas.spawn_finite("replica", async move {
                 if let Err(error) = supervisor.run_until_removed(id, start).await {
                     supervisor.raft.report_fatal(to_fatal(error));

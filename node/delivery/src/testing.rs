@@ -22,9 +22,11 @@ pub struct DeliveryState {
 
 /// Creates a fake cluster and a node that it publishes events to.
 pub fn fake_delivery_node() -> (Arc<FakeCluster>, DeliveryState) {
-    let (fake, session_registry) = (FakeCluster::new(), SessionRegistry::default());
+    let fake = FakeCluster::new();
+    let session_registry = SessionRegistry::default();
     fake.add_listener(Fanout::new(session_registry.clone()));
-    let (shards, clock) = (fake.shards(), Arc::clone(&fake.clock));
+    let shards = fake.shards();
+    let clock = Arc::clone(&fake.clock);
     let presence =
         Presence::new(session_registry.clone(), Arc::new(NoOtherNodes), shards.clone(), clock);
     (fake, DeliveryState { shards, session_registry, presence })

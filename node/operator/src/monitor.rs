@@ -80,7 +80,8 @@ impl Monitor {
 }
 
 async fn log_quorum(monitor: &Monitor) {
-    let (mut failed_checks, mut unreachable_checks) = (0, BTreeMap::new());
+    let mut failed_checks = 0;
+    let mut unreachable_checks = BTreeMap::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         // A node catches up whether or not anything probes its readiness.

@@ -232,9 +232,11 @@ mod tests {
         ];
         let node_2 = [record(Stage::Proposed, 1000), record(Stage::Applied, 1500)];
         let node_2 = [&node_2[..], &[record(Stage::Delivered, 1700)]].concat();
-        let (node_1, node_2) = (build_spans(1, &node_1), build_spans(2, &node_2));
+        let node_1 = build_spans(1, &node_1);
+        let node_2 = build_spans(2, &node_2);
         let names = |spans: &[Value]| spans.iter().map(|span| span["name"].clone()).collect();
-        let (first, second): (Vec<Value>, Vec<Value>) = (names(&node_1), names(&node_2));
+        let first: Vec<Value> = names(&node_1);
+        let second: Vec<Value> = names(&node_2);
         assert_eq!(first, ["send", "replicate", "fan out"]);
         assert_eq!(second, ["replicate", "deliver"]);
         let all: Vec<&Value> = node_1.iter().chain(&node_2).collect();

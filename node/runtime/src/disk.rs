@@ -102,7 +102,8 @@ pub fn open_survivor(config: &config::Config) -> Result<NodeStorage, StoreError>
 }
 
 fn data_dir_of(config: &config::Config) -> DataDir<'_> {
-    let (path, storage) = (&config.data, &config.storage);
+    let path = &config.data;
+    let storage = &config.storage;
     // A cluster created by `synod init` may have gained nodes since, so its log may be replicated.
     let has_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
     // The marker lives next to the key that identifies this node.
@@ -110,7 +111,8 @@ fn data_dir_of(config: &config::Config) -> DataDir<'_> {
         true => path.join(STARTED_MARKER),
         false => path.join("identity").join(STARTED_MARKER),
     });
-    let (cluster, node) = (config.cluster.id.as_str(), config.node);
+    let cluster = config.cluster.id.as_str();
+    let node = config.node;
     DataDir { path, storage, cluster, node, has_peers, started_marker }
 }
 
@@ -215,7 +217,8 @@ fn open_node_tables(
 ) -> Result<Arc<dyn Tables>, StoreError> {
     let options = TablesOptions::for_node(data_dir.node);
     let cache_bytes = data_dir.storage.block_cache_size(super::memory::limit_bytes());
-    let (cipher, is_packed) = (Some(cipher.clone()), proto::keys::is_append_only);
+    let cipher = Some(cipher.clone());
+    let is_packed = proto::keys::is_append_only;
     let options = TablesOptions { cache_bytes, cipher, is_packed, ..options };
     open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
 }
@@ -226,7 +229,8 @@ fn open_verified_tables(
     data_dir: &DataDir<'_>,
     cipher: &Arc<DataCipher>,
 ) -> Result<Arc<dyn Tables>, StoreError> {
-    let (tables, dir) = (open_node_tables(data_dir, cipher)?, data_dir.path.join(TABLES_DIR));
+    let tables = open_node_tables(data_dir, cipher)?;
+    let dir = data_dir.path.join(TABLES_DIR);
     if data_dir.has_peers && are_suspect(&dir) {
         tracing::warn!(
             "the tables may be damaged after an earlier failure; verifying all rows before \
@@ -322,7 +326,8 @@ pub async fn wait_for_repairable_damage(
 
 /// Returns the path of a quarantined copy of `name` in `dir`, if there is one.
 pub fn find_quarantined(dir: &Path, name: &str) -> Option<PathBuf> {
-    let (entries, prefix) = (std::fs::read_dir(dir).ok()?, format!("{name}{QUARANTINE_INFIX}"));
+    let entries = std::fs::read_dir(dir).ok()?;
+    let prefix = format!("{name}{QUARANTINE_INFIX}");
     let is_quarantined = |path: &PathBuf| {
         path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
     };
@@ -445,7 +450,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn node_stopped_by_a_full_disk_exits_once_space_is_free() {
-        let (checks, started) = (std::cell::Cell::new(0), tokio::time::Instant::now());
+        let checks = std::cell::Cell::new(0);
+        let started = tokio::time::Instant::now();
         let is_full = || checks.replace(checks.get() + 1) < 3;
         wait_while_full(is_full, "the disk is full").await;
         let waited = || started.elapsed().as_secs() / POLL_INTERVAL.as_secs();
@@ -457,7 +463,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_restarts_for_damaged_tables_only_if_that_repairs_them() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (data, soon) = (dir.path(), REVERIFY_DELAY / 2);
+        let data = dir.path();
+        let soon = REVERIFY_DELAY / 2;
         let restarts = async |within, were_suspect, is_dispensable| {
             let damaged = wait_for_repairable_damage(data, were_suspect, || is_dispensable);
             tokio::time::timeout(within, damaged).await.is_ok()

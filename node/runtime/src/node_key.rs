@@ -72,11 +72,13 @@ pub struct KeyRotation {
 /// data directory, [`StoreError::IncompatibleDirectory`] if no node was started there, or an I/O
 /// error.
 pub fn rotate(config: &Config, new_key: Option<&Path>) -> Result<KeyRotation, StoreError> {
-    let (data, old) = (&config.data, path(&config.data, &config.storage));
+    let data = &config.data;
+    let old = path(&config.data, &config.storage);
     let ring = data.join(DATA_KEYS);
     if !ring.try_exists().map_err(|error| StoreError::io(&ring, error))? {
         let what = "it has no data keys yet: start the node once before rotating its key";
-        let (path, what) = (data.display().to_string(), what.to_owned());
+        let path = data.display().to_string();
+        let what = what.to_owned();
         return Err(StoreError::IncompatibleDirectory { path, detail: what });
     }
     let new_key = new_key.filter(|new| resolve(new) != resolve(&old));

@@ -81,7 +81,8 @@ impl FairPool {
         if let Ok(permit) = self.try_acquire(account) {
             return Ok(permit);
         }
-        let (deadline, released) = (Instant::now() + timeout, self.release_signal(account));
+        let deadline = Instant::now() + timeout;
+        let released = self.release_signal(account);
         loop {
             let result = self.try_acquire(account);
             if result.is_ok() || timeout_at(deadline, released.notified()).await.is_err() {
@@ -180,8 +181,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_account_waits_for_its_share_without_delaying_others() {
-        let (pool, timeout) = (FairPool::new("calls", 8), Duration::from_secs(1));
-        let (mallory, mut held) = (user("mallory"), take_all(&pool, "mallory"));
+        let pool = FairPool::new("calls", 8);
+        let timeout = Duration::from_secs(1);
+        let mallory = user("mallory");
+        let mut held = take_all(&pool, "mallory");
         assert!(pool.acquire(&mallory, timeout).await.is_err());
         let mut waiting = Box::pin(pool.acquire(&mallory, timeout));
         assert!(waiting.as_mut().now_or_never().is_none());

@@ -114,8 +114,8 @@ mod tests {
 
     impl Fixture {
         fn new() -> (Self, ConfigReloader) {
-            let (dir, applied) =
-                (tempfile::tempdir().expect("a temporary directory"), Arc::default());
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let applied = Arc::default();
             let fixture = Self { dir, applied };
             fixture.write("");
             let config = Config::load(&fixture.file()).expect("an empty file is valid");

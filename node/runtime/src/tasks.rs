@@ -60,7 +60,8 @@ impl TaskSet {
 
     /// Takes a boxed task, so that tokio's task harness is compiled only once for all of them.
     fn spawn(&mut self, name: &'static str, task: BoxFuture<'static, ()>, is_critical: bool) {
-        let (raft, stop) = (self.raft.clone(), self.stop.clone());
+        let raft = self.raft.clone();
+        let stop = self.stop.clone();
         self.running.spawn(self.raft.catch_panic(name, task).map(move |output| {
             if is_critical && output.is_some() && !stop.is_cancelled() {
                 raft.report_fatal(FatalError::new(format!(

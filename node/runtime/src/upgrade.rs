@@ -30,7 +30,8 @@ impl SupportedLevels {
     /// Returns the levels that this build supports.
     pub fn local() -> Self {
         let release = env!("CARGO_PKG_VERSION");
-        let (min, max) = (FeatureLevel::MIN, FeatureLevel::MAX);
+        let min = FeatureLevel::MIN;
+        let max = FeatureLevel::MAX;
         match simulated_release::level() {
             Some(next) => Self { min, max: next, release: format!("{release}-next") },
             None => Self { min, max, release: release.to_owned() },

@@ -144,7 +144,8 @@ impl<F: Future> Future for WakeBatched<F> {
         let (_, waker) = match &mut this.proxy {
             Some(cached) if cached.0.task.will_wake(context.waker()) => cached,
             other => {
-                let (queue, task) = (Arc::clone(&this.queue), context.waker().clone());
+                let queue = Arc::clone(&this.queue);
+                let task = context.waker().clone();
                 let proxy = Arc::new(BatchingWaker { queue, task, queued: AtomicBool::new(false) });
                 let waker = Waker::from(Arc::clone(&proxy));
                 other.insert((proxy, waker))

@@ -93,7 +93,8 @@ impl SearchCoordinator {
         before: Option<SearchHit>,
         recency: Recency,
     ) -> Result<SearchScope, Problem> {
-        let (mut scope, query) = (SearchScope::default(), ReadScope { user: user.clone(), before });
+        let mut scope = SearchScope::default();
+        let query = ReadScope { user: user.clone(), before };
         let scopes = read_available(&self.shards, recency, &query, &conversations).await?;
         for (id, found) in conversations.into_iter().zip(scopes) {
             scope.unavailable.extend(found.is_none().then_some(id));
@@ -131,7 +132,8 @@ impl SearchCoordinator {
         let mut matches = NewestMatches::new(limit, None);
         // Once `to_index` is spent, the search reads `to_read` more. Small reads follow the order of time more
         // closely than segments, so the page gets the newest matches even of many conversations.
-        let (mut to_index, mut to_read) = (index_bytes_max, index_bytes_max / 8);
+        let mut to_index = index_bytes_max;
+        let mut to_read = index_bytes_max / 8;
         // Each node that has not answered for a shard.
         let mut failed = BTreeSet::new();
         let shard_of = |slot| self.cluster.shard_of(slot);

@@ -181,8 +181,11 @@ impl Index {
         let &Lookup { replica, id, to, .. } = lookup;
         let file = self.next_file.fetch_add(1, Ordering::Relaxed);
         let after = Seq((from.0 - 1).max(to.0.saturating_sub(SEGMENT_MESSAGES_MAX)));
-        let (limit, direction) = (MESSAGES_PER_READ as usize, Direction::NewestFirst);
-        let (mut texts, mut first, mut bytes) = (Vec::new(), None::<SearchHit>, 0);
+        let limit = MESSAGES_PER_READ as usize;
+        let direction = Direction::NewestFirst;
+        let mut texts = Vec::new();
+        let mut first = None::<SearchHit>;
+        let mut bytes = 0;
         while bytes < SEGMENT_BYTES_MAX {
             let before = Some(first.map_or(to.next(), |first| first.seq));
             let messages =

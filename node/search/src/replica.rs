@@ -74,7 +74,9 @@ impl Search {
     ) {
         let search = self.clone();
         handlers.register(move |_from, request: FindMatches| {
-            let (search, shards, background) = (search.clone(), shards.clone(), background.clone());
+            let search = search.clone();
+            let shards = shards.clone();
+            let background = background.clone();
             let answer = async move {
                 let _permit = search.admit(&request.user)?;
                 search.find_matches(&shards, request).await
@@ -97,7 +99,8 @@ impl Search {
             }
         }
         let thread = Arc::clone(&self.0.threads).acquire_owned().await;
-        let (search, shards) = (self.clone(), shards.clone());
+        let search = self.clone();
+        let shards = shards.clone();
         let found = blocking(move || {
             let _thread = thread;
             let matches = NewestMatches::new(request.limit, request.overflow);
@@ -138,7 +141,8 @@ impl Walk<'_> {
     /// Takes steps, always from the newest position, until the page or the work is complete. Blocks.
     fn run(mut self, shards: &Shards) -> Result<FoundMatches, StoreError> {
         let mut pending = BinaryHeap::from(self.request.positions.clone());
-        let (mut positions, mut declined) = (Vec::new(), BTreeSet::new());
+        let mut positions = Vec::new();
+        let mut declined = BTreeSet::new();
         while self.work.bytes < REQUEST_BYTES
             && let Some(position) = pending.pop().filter(|it| self.matches.is_wanted(it.next))
         {
@@ -157,7 +161,8 @@ impl Walk<'_> {
             }
         }
         positions.extend(pending);
-        let (matches, unindexed_bytes) = (self.matches, self.work.unindexed_bytes);
+        let matches = self.matches;
+        let unindexed_bytes = self.work.unindexed_bytes;
         Ok(FoundMatches { matches, positions, declined, unindexed_bytes })
     }
 
@@ -174,7 +179,8 @@ impl Walk<'_> {
         if to < from {
             return Ok(None);
         }
-        let (query, may_index) = (&self.request.terms, self.request.may_index);
+        let query = &self.request.terms;
+        let may_index = self.request.may_index;
         let lookup = Lookup { replica, id, head, from, to, query, may_index };
         let oldest = match self.index.look_up(&lookup)? {
             Found::Indexed { first, candidates, work } => {
@@ -211,8 +217,10 @@ impl Walk<'_> {
         from: Seq,
         to: Seq,
     ) -> Result<Option<SearchHit>, StoreError> {
-        let (after, before) = (Seq(from.0 - 1), Some(to.next()));
-        let (limit, direction) = (MESSAGES_PER_READ as usize, Direction::NewestFirst);
+        let after = Seq(from.0 - 1);
+        let before = Some(to.next());
+        let limit = MESSAGES_PER_READ as usize;
+        let direction = Direction::NewestFirst;
         let messages = replica.messages(id, MessageRange { after, before, limit, direction })?;
         let mut patches = history::patches(replica, id, head, &messages)?;
         let oldest = messages.last().map(SearchHit::from);
@@ -224,7 +232,8 @@ impl Walk<'_> {
                 && text.is_some_and(|text| self.request.terms.matches(text))
             {
                 let statuses = DeliveryStatuses::read(replica, std::slice::from_ref(&message))?;
-                let (kind, status) = (head.kind.clone(), statuses.status_of(&message));
+                let kind = head.kind.clone();
+                let status = statuses.status_of(&message);
                 self.matches.insert(SearchMatch { kind, message, patch, status });
             }
         }

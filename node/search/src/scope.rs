@@ -75,7 +75,9 @@ fn newest_before(
     first: Seq,
     last: SearchHit,
 ) -> Result<Option<SearchHit>, StoreError> {
-    let (mut low, mut high, mut newest) = (first.0, last.seq.0, None);
+    let mut low = first.0;
+    let mut high = last.seq.0;
+    let mut newest = None;
     while low < high {
         let middle = low.midpoint(high);
         let message = replica.messages(last.conversation, MessageRange::single(Seq(middle)))?.pop();

@@ -40,7 +40,8 @@ fn with_messages(texts: &[&str]) -> Fixture {
     fake.add_listener(search.clone());
     let coordinator = SearchCoordinator::for_test(search, fake.shards());
     let id = create_group(&fake, "team");
-    let (sent, index_bytes_max) = (Cell::new(0), 1 << 30);
+    let sent = Cell::new(0);
+    let index_bytes_max = 1 << 30;
     let fixture = Fixture { fake, alice, id, blobs, coordinator, sent, index_bytes_max };
     texts.iter().for_each(|text| fixture.send(text));
     fixture
@@ -145,9 +146,11 @@ impl Fixture {
         (text, limit): (&str, usize),
         before: Option<SearchHit>,
     ) -> MatchPage {
-        let (user, terms) = (user(name), SearchQuery::parse(text).expect("a valid query"));
+        let user = user(name);
+        let terms = SearchQuery::parse(text).expect("a valid query");
         let scope = self.coordinator.scope(&user, conversations.into(), before, Recency::Monotonic);
-        let (scope, request) = (scope.await.expect("read"), SearchRequest { terms, before, limit });
+        let scope = scope.await.expect("read");
+        let request = SearchRequest { terms, before, limit };
         let page = self.coordinator.page_within(&user, scope, request, self.index_bytes_max);
         page.await.expect("searched")
     }
@@ -242,7 +245,8 @@ async fn large_history_yields_its_newest_matches_first_and_is_completed_by_repea
         fixture.fill_large(39);
     }
     fixture.send("red");
-    let (all, mut pages) = ([161, 121, 81, 41, 1], Vec::new());
+    let all = [161, 121, 81, 41, 1];
+    let mut pages = Vec::new();
     while pages.last() != Some(&all.to_vec()) {
         assert!(pages.len() < 10, "each search must get further: {pages:?}");
         let page = fixture.page("alice", &[fixture.id], ("red", 10), None).await;
@@ -303,7 +307,8 @@ async fn pagination_has_no_gaps_or_duplicates() {
         // Many messages share a millisecond.
         fixture.fake.clock.advance(u64::from(number % 20 == 0));
     }
-    let (mut before, mut seen) = (None, Vec::new());
+    let mut before = None;
+    let mut seen = Vec::new();
     loop {
         let page = fixture.page("alice", &ids, ("word", 7), before).await;
         seen.extend(page.matches.iter().map(|found| SearchHit::from(&found.message)));
@@ -366,8 +371,10 @@ async fn opening_deletes_the_files_of_the_last_run() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_is_missing_or_behind_never_counts_as_having_no_matches() {
-    let (current, stale) = (with_messages(&["red one", "red two"]), with_messages(&["red one"]));
-    let (alice, id) = (user("alice"), current.id);
+    let current = with_messages(&["red one", "red two"]);
+    let stale = with_messages(&["red one"]);
+    let alice = user("alice");
+    let id = current.id;
     let placement = Arc::new(RwLock::new(TestPlacement::default()));
     let without_shard =
         Shards::with_test_placement(placement, stale.fake.shards().router().clone());

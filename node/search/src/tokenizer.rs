@@ -144,7 +144,8 @@ fn join_terms(folded: &str) -> String {
 /// second space between words keeps a match from spanning two of them. It is omitted between a
 /// script with spaces and one without, where people write both `3 月` and `3月`.
 fn join_tokens(folded: &str) -> String {
-    let (mut joined, mut was_unspaced) = (String::from(" "), None);
+    let mut joined = String::from(" ");
+    let mut was_unspaced = None;
     for (position, token) in split_words(folded).flat_map(|word| split_tokens(word).enumerate()) {
         let unspaced = Some(token.starts_with(is_unspaced));
         if position == 0 && unspaced == was_unspaced {

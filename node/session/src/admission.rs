@@ -86,7 +86,8 @@ impl SendAdmission {
         let awaits_earlier =
             self.awaited.get(&conversation).is_some_and(|awaited| awaited.ticket < ticket);
         if !awaits_earlier && !self.client_skips_resends {
-            let (message_id, until) = (message_id.clone(), now + RESEND_TIMEOUT);
+            let message_id = message_id.clone();
+            let until = now + RESEND_TIMEOUT;
             self.awaited.insert(conversation, AwaitedResend { ticket, message_id, until });
         }
     }

@@ -230,7 +230,8 @@ impl Session {
                 }
             },
             Phase::Open { identity, rate_limiter } => {
-                let (identity, rate_limiter) = (identity.clone(), Arc::clone(rate_limiter));
+                let identity = identity.clone();
+                let rate_limiter = Arc::clone(rate_limiter);
                 self.dispatch(now, &identity, &rate_limiter, request);
             }
             Phase::Authenticating => match request {

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn go_away_is_spread_over_window_and_close_follows_grace_period() {
-        let (now, window) = (Instant::now(), Duration::from_secs(20));
+        let now = Instant::now();
+        let window = Duration::from_secs(20);
         let delay = |random: u64| {
             let mut timer = DrainTimer::default();
             timer.schedule(Some(window), now, random);

@@ -223,7 +223,9 @@ pub(crate) fn run(
     reader.ignore_stop();
     let credentials = bearer.map(|token| (token, resume));
     let mut driver = Driver::new(context, encoding, credentials, &signals);
-    (driver.permit, driver.memory, driver.http_meter) = (permit, memory, http_meter);
+    driver.permit = permit;
+    driver.memory = memory;
+    driver.http_meter = http_meter;
     driver.address = peer.map(|peer| address_bucket(peer.ip()));
     async move {
         let end = driver.serve(&mut reader, &mut writer, &signals).await;
@@ -241,7 +243,8 @@ async fn close(
     if cost::current_budget().is_none() {
         cost::set_budget(driver.anonymous_budget());
     }
-    let (identity, context) = (driver.identity.take(), Arc::clone(&driver.context));
+    let identity = driver.identity.take();
+    let context = Arc::clone(&driver.context);
     // The last-seen time of a silent client was recorded when it fell silent.
     let identity = identity.filter(|_| !driver.mailbox.as_ref().is_some_and(Mailbox::is_silent));
     // The reader and writer move into this future, so that the presence write does not keep the
@@ -410,10 +413,12 @@ impl Driver {
         let (Some(mailbox), Some(identity)) = (&self.mailbox, self.identity.clone()) else {
             return;
         };
-        let (set_silent, context) = (mailbox.silence_setter(), Arc::clone(&self.context));
+        let set_silent = mailbox.silence_setter();
+        let context = Arc::clone(&self.context);
         reader.on_silence(move |is_silent| {
             set_silent(is_silent);
-            let (presence, identity) = (context.presence.clone(), identity.clone());
+            let presence = context.presence.clone();
+            let identity = identity.clone();
             // A separate task, because the driver may be blocked in a write.
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
                 match is_silent {
@@ -513,8 +518,9 @@ impl Driver {
                     mailbox.skip_receipt_counts();
                 }
                 self.mailbox = Some(mailbox);
-                (self.resume_from, self.initial_heads, self.wants_resume_tokens) =
-                    (resume_from.map(Box::new), initial_heads, wants_resume_tokens);
+                self.resume_from = resume_from.map(Box::new);
+                self.initial_heads = initial_heads;
+                self.wants_resume_tokens = wants_resume_tokens;
                 self.opened_at = self.context.clock.now();
                 self.session.record_unreadable(&unreadable_slots, self.opened_at);
                 self.init_status_tracking();
@@ -606,8 +612,10 @@ impl Driver {
                 Action::Authenticate { token, resume } => {
                     // Binary clients count messages by seq, so they are sent their own messages
                     // again.
-                    let (skip_own, is_background) = (!self.binary, self.session.is_background());
-                    let (context, permit) = (Arc::clone(&self.context), self.permit.take());
+                    let skip_own = !self.binary;
+                    let is_background = self.session.is_background();
+                    let context = Arc::clone(&self.context);
+                    let permit = self.permit.take();
                     let setup = setup::authenticate(
                         context,
                         token,
@@ -642,7 +650,8 @@ impl Driver {
     /// the grace period.
     fn poll_drain(&mut self, signals: &NodeSignals) {
         let Some(step) = self.drain_timer.take_due(Instant::now()) else { return };
-        let (addresses, resume) = (signals.redirects.rotated(), self.resume_token());
+        let addresses = signals.redirects.rotated();
+        let resume = self.resume_token();
         match step {
             // There is no other node to move to, so keep serving.
             _ if addresses.is_empty() => {}

@@ -175,7 +175,8 @@ pub fn fuzz_decode_frame(
     clock: Arc<dyn runtime::clock::Clock>,
     frame: bytes::Bytes,
 ) {
-    let (mut requests, redirects) = (Vec::new(), RedirectAddresses::fixed(Vec::new()));
+    let mut requests = Vec::new();
+    let redirects = RedirectAddresses::fixed(Vec::new());
     let _ = codec::Codec::new(encoding, 1, clock, redirects).decode(frame, &mut requests);
 }
 

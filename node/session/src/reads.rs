@@ -67,7 +67,8 @@ impl Query for ReadMessages {
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
         let visible_from = history::visible_from(&head, &member);
         let after = self.after.max(Seq(visible_from.0 - 1)).max(head.imported);
-        let (before, imported) = (Some(head.last_seq.next()), head.imported);
+        let before = Some(head.last_seq.next());
+        let imported = head.imported;
         let range =
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
         let MessageScan { messages, patches, .. } =
@@ -159,7 +160,8 @@ impl Query for ReadOwnMessages {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<OwnMessages, QueryError> {
-        let (before, direction) = (Some(self.up_to.next()), Direction::NewestFirst);
+        let before = Some(self.up_to.next());
+        let direction = Direction::NewestFirst;
         let range = MessageRange { after: self.after, before, limit: self.limit, direction };
         let MessageScan { mut messages, is_partial, .. } =
             MessageScan::read(shard, self.id, range, PAGE_BYTES_MAX)?;

@@ -301,7 +301,8 @@ impl SendPipeline {
         let routed = self.shards.router().submit_ordered(order, id, &proposal.command);
         match (proposal.new_direct_peer, proposal.command) {
             (Some(receiver), Command::Send(message)) => {
-                let (lists, members) = (Arc::clone(&self.lists), [message.sender, receiver]);
+                let lists = Arc::clone(&self.lists);
+                let members = [message.sender, receiver];
                 Box::pin(await_and_add_to_lists(lists, id, members, routed))
             }
             _ => routed,
@@ -349,7 +350,8 @@ async fn await_and_add_to_lists(
         }
         lists.remember_direct(id);
         let peer_target = |user: &UserId| ListTarget::Peer(user.clone());
-        let (sender_target, receiver_target) = (peer_target(&receiver), peer_target(&sender));
+        let sender_target = peer_target(&receiver);
+        let receiver_target = peer_target(&sender);
         lists.add_to_lists(id, &[(sender, sender_target), (receiver, receiver_target)]).await;
     }
     result

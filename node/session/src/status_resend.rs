@@ -122,7 +122,8 @@ fn newest_own(
     id: ConversationId,
     up_to: Seq,
 ) -> Result<Option<Seq>, StoreError> {
-    let (before, direction) = (Some(up_to.next()), Direction::NewestFirst);
+    let before = Some(up_to.next());
+    let direction = Direction::NewestFirst;
     let range = MessageRange { after: Seq(0), before, limit: LOOKBACK_MAX as usize, direction };
     Ok(find_message(replica, id, range, |message| message.sender == *user)?.map(|own| own.seq))
 }

@@ -240,7 +240,8 @@ async fn connect_caught_up(
 
 fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
     let (fake, context) = fake_session_node();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     (fake, context, alice, bob)
 }
 
@@ -248,7 +249,8 @@ fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
 /// rounds up to multiples of 512 bytes.
 #[tokio::test]
 async fn idle_connection_future_is_at_most_3_kib() {
-    let (drain, stop) = (watch::channel(None).1, CancellationToken::new());
+    let drain = watch::channel(None).1;
+    let stop = CancellationToken::new();
     let sessions =
         Sessions::new(fake_session_node().1, WakeBatcher::default(), other_nodes(), drain, stop);
     let bytes = size_of_val(&sessions.serve(memory_connection().0));
@@ -399,7 +401,8 @@ async fn run_of_own_messages_is_skipped_whatever_its_length() {
             fake.send_direct(&bob, "alice", &format!("b{n}"));
             fake.send_direct(&alice, "bob", &format!("c{n}"));
         }
-        let (user, device) = (alice.user.clone(), alice.device);
+        let user = alice.user.clone();
+        let device = alice.device;
         let confirm = chat::Command::Confirm {
             user,
             device,
@@ -691,7 +694,8 @@ async fn changes_are_requested_delivered_and_confirmed_in_binary() {
     let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
     let id = Bytes::copy_from_slice(ConversationId::direct(&alice.user, &bob.user).as_bytes());
     let op = Some(frames::change_message::Op::Edit("hello".to_owned()));
-    let (conversation, change_id) = (id.clone(), "c1".to_owned());
+    let conversation = id.clone();
+    let change_id = "c1".to_owned();
     let change = frames::ChangeMessage { tag: 5, conversation, seq: 1, change_id, op };
     for duplicate in [false, true] {
         alice_conn.request(ClientFrame::ChangeMessage(change.clone())).await;
@@ -763,7 +767,8 @@ async fn stopping_node_spreads_clients_over_all_other_nodes() {
 #[tokio::test(start_paused = true)]
 async fn draining_node_sends_go_away_and_serves_during_grace_period() {
     let (_fake, context, alice, _bob) = setup();
-    let (stop, window) = (CancellationToken::new(), Duration::from_secs(20));
+    let stop = CancellationToken::new();
+    let window = Duration::from_secs(20);
     let (drain_tx, drain) = watch::channel(None);
     let bearer = Some(token(&context, &alice));
     let signals = (&stop, drain, other_nodes());

@@ -102,7 +102,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_indicator_is_rate_limited() {
         let mut tracker = TypingTracker::default();
-        let (now, id) = (Instant::now(), typing("bob", true).conversation);
+        let now = Instant::now();
+        let id = typing("bob", true).conversation;
         assert!(tracker.try_broadcast(now, id, true));
         assert!(!tracker.try_broadcast(now, id, true));
         assert!(tracker.try_broadcast(now, id, false), "a change of state is broadcast");

@@ -110,8 +110,8 @@ impl MetaClient {
     /// A [`RouteError`]. After `Unknown` it is safe to retry, because commands are idempotent.
     pub async fn propose(&self, actor: &str, command: &Command) -> Result<Outcome, RouteError> {
         let command = proto::cluster::encode_cluster_command(actor, command);
-        let (turn, deadline) =
-            (CommandOrder::default().issue_ticket(0), Instant::now() + ROUTE_TIMEOUT);
+        let turn = CommandOrder::default().issue_ticket(0);
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
         let outcome = self.route()?.submit(turn, command, deadline).await?;
         let outcome = proto::cluster::decode_cluster_outcome(&outcome).map_err(|error| {
             tracing::error!(%error, "cannot decode a command outcome from the metadata group");

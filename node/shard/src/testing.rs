@@ -72,10 +72,13 @@ pub struct FakeCluster {
 impl FakeCluster {
     /// Creates a cluster without users.
     pub fn new() -> Arc<Self> {
-        let (tables, listeners) = (Arc::<CountingTables>::default(), Arc::<Listeners>::default());
+        let tables = Arc::<CountingTables>::default();
+        let listeners = Arc::<Listeners>::default();
         let rows: Arc<dyn Tables> = Arc::new(tables.inner.clone());
-        let (outbox, owners) = (idle_outbox(GROUP, &rows), SlotOwners::default());
-        let (listener, handle) = (Arc::clone(&listeners), outbox.handle());
+        let outbox = idle_outbox(GROUP, &rows);
+        let owners = SlotOwners::default();
+        let listener = Arc::clone(&listeners);
+        let handle = outbox.handle();
         let machine =
             ShardStateMachine::open(GROUP, 0..SLOTS, Arc::clone(&rows), listener, handle, owners);
         let mut machine = machine.expect("the tables are empty");
@@ -197,8 +200,10 @@ pub fn open_machine(
     tables: &Arc<dyn Tables>,
     owners: &SlotOwners,
 ) -> Result<ShardStateMachine, FatalError> {
-    let (listener, outbox) = (Arc::<Listeners>::default(), idle_outbox(group, tables).handle());
-    let (tables, owners) = (Arc::clone(tables), owners.clone());
+    let listener = Arc::<Listeners>::default();
+    let outbox = idle_outbox(group, tables).handle();
+    let tables = Arc::clone(tables);
+    let owners = owners.clone();
     ShardStateMachine::open(group, initial_slots, tables, listener, outbox, owners)
 }
 

@@ -277,8 +277,11 @@ mod tests {
             tracer.record(message(1), Stage::Delivered, 100 + now);
             tracer.record(message(2), Stage::Delivered, 200 + now);
         }
-        let (first_us, duration_us, count) = (100, 4, 5);
-        let (message, stage) = (message(1), Stage::Delivered);
+        let first_us = 100;
+        let duration_us = 4;
+        let count = 5;
+        let message = message(1);
+        let stage = Stage::Delivered;
         assert_eq!(
             tracer.records_for(message),
             [StageRecord { message, stage, first_us, duration_us, count }]

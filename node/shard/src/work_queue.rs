@@ -259,7 +259,8 @@ mod tests {
 
     /// Returns shards with a row in every slot, so that a scan skips none.
     fn occupied_shards() -> Shards {
-        let (fake, mut batch) = (FakeCluster::new(), Batch::new());
+        let fake = FakeCluster::new();
+        let mut batch = Batch::new();
         for slot in 0..SLOTS {
             batch.put(proto::keys::slot_range(slot, slot + 1).start, bytes::Bytes::new());
         }
@@ -273,7 +274,8 @@ mod tests {
         now: u64,
         leader_slots: &LeaderSlots,
     ) -> Vec<u16> {
-        let (shards, mut slots) = (occupied_shards(), Vec::new());
+        let shards = occupied_shards();
+        let mut slots = Vec::new();
         queue.start_scan(now, leader_slots);
         while queue.is_scanning() {
             slots.extend(queue.scan_next_slot(&shards, now, |_, slot| Ok(vec![slot])));
@@ -290,7 +292,8 @@ mod tests {
 
     #[tokio::test]
     async fn full_queue_keeps_the_soonest_keys_and_scans_for_the_others_when_they_are_due() {
-        let (mut queue, leader_slots) = (scanned_queue(2), LeaderSlots::all());
+        let mut queue = scanned_queue(2);
+        let leader_slots = LeaderSlots::all();
         for (name, at) in [("late", 30), ("second", 40), ("second", 20), ("first", 10)] {
             queue.insert(user(name), at);
         }
@@ -305,7 +308,8 @@ mod tests {
 
     #[tokio::test]
     async fn key_of_a_slot_led_elsewhere_is_scanned_for_once_this_node_leads() {
-        let (mut queue, none) = (scanned_queue(2), LeaderSlots::default());
+        let mut queue = scanned_queue(2);
+        let none = LeaderSlots::default();
         queue.insert(user("anna"), 1);
         assert_eq!(queue.pop_due(1, &none), None);
         assert!(run_scan(&mut queue, 1, &none).is_empty());
@@ -314,7 +318,8 @@ mod tests {
 
     #[tokio::test]
     async fn slot_that_is_not_held_is_scanned_again() {
-        let (mut queue, shards) = (scanned_queue(2), occupied_shards());
+        let mut queue = scanned_queue(2);
+        let shards = occupied_shards();
         queue.request_scan([7], 1);
         queue.start_scan(1, &LeaderSlots::all());
         let found: Vec<u16> =
@@ -325,7 +330,8 @@ mod tests {
 
     #[tokio::test]
     async fn full_dirty_set_records_the_slot_instead_of_the_key() {
-        let (mut queue, dirty) = (scanned_queue(2), DirtySet::default());
+        let mut queue = scanned_queue(2);
+        let dirty = DirtySet::default();
         (0..DIRTY_KEYS_MAX).for_each(|number| dirty.insert(user(&format!("u{number}"))));
         dirty.insert(user("extra"));
         assert_eq!(queue.take_dirty(&dirty, 1).len(), DIRTY_KEYS_MAX);

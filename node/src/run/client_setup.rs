@@ -52,7 +52,8 @@ impl RunningNode {
         meta: MetaClient,
         operations_state: OperationsState,
     ) -> Result<(), Error> {
-        let (config_rx, stop) = (meta.watch_config(), self.stop.clone());
+        let config_rx = meta.watch_config();
+        let stop = self.stop.clone();
         let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx, stop);
         self.tasks.spawn_finite("VAPID key", vapid_task);
         let issuers = self.load_issuers().await?;
@@ -69,12 +70,14 @@ impl RunningNode {
             clients: identity.clone(),
             browsers: api_state.web_transport.identity.clone(),
         };
-        let (settings, clock) = (self.config.acme.clone(), Arc::clone(&self.clock));
+        let settings = self.config.acme.clone();
+        let clock = Arc::clone(&self.clock);
         let acme = AcmeRenewer { settings, meta: meta.clone(), clock };
         self.tasks.spawn_finite("public certificates", acme.run(self.stop.clone()));
         self.start_token_key_retirement(meta.clone());
         self.start_trace_export();
-        let (config, clock) = (self.config.clone(), Arc::clone(&self.clock));
+        let config = self.config.clone();
+        let clock = Arc::clone(&self.clock);
         let renewer =
             CertificateRenewer { config, meta: meta.clone(), clock, endpoints: identities };
         self.tasks.spawn_critical("certificates", renewer.run(self.stop.clone()));
@@ -88,7 +91,8 @@ impl RunningNode {
             meters: Some(api_state.limits.budgets.clone()),
             background_runtime: self.background.handle(),
         };
-        let (peers, raft) = (self.node.peers.clone(), self.node.raft.clone());
+        let peers = self.node.peers.clone();
+        let raft = self.node.raft.clone();
         let backups = self.node.backups.get().cloned().expect("set before clients are served");
         let readiness = readiness::router(Arc::clone(&operations_state.node));
         let admin_state = Arc::new(AdminState {
@@ -153,9 +157,12 @@ impl RunningNode {
 
     /// Starts exporting traces, if a collector is configured.
     fn start_trace_export(&mut self) {
-        let (settings, node) = (self.config.telemetry.clone(), self.config.node);
-        let (cluster, trace) = (self.config.cluster.id.clone(), self.node.trace.clone());
-        let (clock, stop) = (Arc::clone(&self.clock), self.stop.clone());
+        let settings = self.config.telemetry.clone();
+        let node = self.config.node;
+        let cluster = self.config.cluster.id.clone();
+        let trace = self.node.trace.clone();
+        let clock = Arc::clone(&self.clock);
+        let stop = self.stop.clone();
         let task = telemetry::export(settings, node, cluster, trace, clock, stop);
         self.tasks.spawn_finite("traces", task);
     }
@@ -190,8 +197,8 @@ impl RunningNode {
     /// cluster, because objects under it that no record refers to are deleted.
     async fn open_object_store(&self) -> Result<Option<ObjectStoreClient>, Error> {
         let Some(url) = self.config.assets.store.clone() else { return Ok(None) };
-        let (settings, cluster) =
-            (self.config.object_store.clone(), self.config.cluster.id.clone());
+        let settings = self.config.object_store.clone();
+        let cluster = self.config.cluster.id.clone();
         let opened = tokio::task::spawn_blocking(move || ObjectStoreClient::open(&url, &settings));
         let opened = opened.await.map_err(|error| Error::Config(error.to_string()))?;
         let opened = opened.map_err(|error| Error::Config(error.to_string()))?;
@@ -247,7 +254,8 @@ impl RunningNode {
         self.tasks.spawn_until_stopped("revocation", revocation);
         let other_addresses = self.watch_redirect_addresses(config_rx.clone());
         let drain_period = self.drain_period.subscribe();
-        let (wake_batcher, stop) = (self.node.wake_batcher.clone(), self.stop.clone());
+        let wake_batcher = self.node.wake_batcher.clone();
+        let stop = self.stop.clone();
         let sessions = Sessions::new(context, wake_batcher, other_addresses, drain_period, stop);
         let resets = close_on_new_history(sessions.clone(), config_rx);
         self.tasks.spawn_finite("history epoch", self.tasks.until_stopped(resets));
@@ -264,8 +272,8 @@ impl RunningNode {
     ) -> SessionContext {
         let shards = access.shards.clone();
         let router = shards.router().clone();
-        let (session_registry, clock) =
-            (self.node.session_registry.clone(), Arc::clone(&self.clock));
+        let session_registry = self.node.session_registry.clone();
+        let clock = Arc::clone(&self.clock);
         let other_nodes: Arc<dyn RemotePresence> = Arc::new(PeerPresence {
             peers: self.node.peers.clone(),
             cluster: access.cluster.clone(),
@@ -422,8 +430,9 @@ impl RunningNode {
 
     /// Starts trimming the event feed and delivering it to webhooks, where this node leads.
     fn start_feed_tasks(&mut self, api_state: &ApiState) {
-        let (feed, cluster, clock) =
-            (api_state.feed.clone(), api_state.cluster.clone(), Arc::clone(&self.clock));
+        let feed = api_state.feed.clone();
+        let cluster = api_state.cluster.clone();
+        let clock = Arc::clone(&self.clock);
         let sender = WebhookSender {
             feed: feed.clone(),
             cluster: cluster.clone(),

@@ -37,7 +37,8 @@ impl RunningNode {
         let listeners: Vec<Box<dyn ShardListener>> =
             vec![Box::new(self.node.watches.clone()), Box::new(Fanout::new(sessions.clone()))];
         let sink: Arc<dyn ShardListener> = Arc::new(listeners);
-        let (remote, local) = (access.remote.clone(), access.remote.local().clone());
+        let remote = access.remote.clone();
+        let local = access.remote.local().clone();
         self.tasks
             .spawn_until_stopped("remote shard status", poll_remote_shards(self.node.clone()));
         let reports = self.node.remote_reports.clone();

@@ -91,7 +91,8 @@ impl RunningNode {
     /// Attaches the node to `network`, and starts the tasks for wake batching, health reports and
     /// peer liveness.
     pub(crate) fn attach_network(&mut self, network: Arc<dyn PeerNetwork>) {
-        let (raft, stop) = (self.node.raft.clone(), self.stop.clone());
+        let raft = self.node.raft.clone();
+        let stop = self.stop.clone();
         self.tasks.spawn_finite(
             "wake batcher",
             self.node.wake_batcher.clone().run_dispatcher(stop.clone()),

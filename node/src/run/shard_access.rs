@@ -41,7 +41,8 @@ impl RunningNode {
         replica_status::serve(&handlers, id, raft.clone(), peers.clone());
         let router = RaftRouter::new(id, raft.clone(), peers, owners.clone(), remote.clone());
         let shards = Shards::new(Router::new(Arc::new(router)), remote.clone());
-        let (clear_handlers, stop) = (handlers.clear_on_drop(), self.stop.clone());
+        let clear_handlers = handlers.clear_on_drop();
+        let stop = self.stop.clone();
         self.tasks.spawn_critical("typed requests", async move {
             stop.cancelled().await;
             drop(clear_handlers);

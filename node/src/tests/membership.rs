@@ -79,7 +79,8 @@ impl PeerNetwork for TestTransport {
         request: Bytes,
         time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (node_id, network) = (self.node_id, Arc::clone(&self.network));
+        let node_id = self.node_id;
+        let network = Arc::clone(&self.network);
         let handler = network.handlers.lock().get(&to).cloned();
         let Some(handler) = handler.filter(|_| network.is_connected(node_id, to)) else {
             return Box::pin(async { Err(PeerError::Unreachable) });
@@ -236,7 +237,8 @@ impl TestCluster {
 
     fn start(&mut self, node: u64, count: u64) {
         let embedded = self.open(node, count);
-        let (gateways, exit_errors) = (Arc::clone(&self.gateways), Arc::clone(&self.exit_errors));
+        let gateways = Arc::clone(&self.gateways);
+        let exit_errors = Arc::clone(&self.exit_errors);
         tokio::spawn(async move {
             let error =
                 embedded.run(move |gateway| drop(gateways.lock().insert(node, gateway))).await;
@@ -384,7 +386,8 @@ impl TestCluster {
 
     /// Moves a shard to the voters `to` and waits until the move is finished.
     async fn move_shard(&self, group: GroupId, to: [u64; 3]) {
-        let (to, if_epoch) = (to.map(NodeId).to_vec(), self.config().epoch);
+        let to = to.map(NodeId).to_vec();
+        let if_epoch = self.config().epoch;
         self.propose(Command::MoveShard { group, to: to.clone(), if_epoch }).await;
         self.eventually("the shard has moved", |nodes| nodes.config().replicas(group) == to).await;
     }
@@ -421,7 +424,8 @@ async fn halves_of_a_split_shard_move_away_and_return_separately() {
     nodes.eventually("the membership has converged", |nodes| nodes.is_converged(&all, 3)).await;
     nodes.propose(Command::ChangeSetting(Setting::Rebalance(false))).await;
     let users = nodes.spawn_writer(&all, "before").await.expect("no panic");
-    let (parent, child) = (GroupId(1), GroupId(5));
+    let parent = GroupId(1);
+    let child = GroupId(5);
     nodes.move_shard(parent, [1, 2, 3]).await;
     let if_epoch = nodes.config().epoch;
     nodes.propose(Command::SplitShard { group: parent, slots: 2048..4096, if_epoch }).await;
@@ -668,7 +672,8 @@ async fn request_fails_as_soon_as_the_quorum_is_lost() {
         nodes.views[node].groups().iter().any(|group| group.group == shard.0 && group.is_leader)
     };
     let leader = (1..=3).find(is_leader).expect("the shard has a leader");
-    let (local, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let local = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     nodes
         .network
         .handlers

@@ -84,10 +84,13 @@ impl CleanupWorker {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut queue = DueQueue::new("cleanup", USERS_MAX, Instant::now());
         let mut leader_slots = LeaderSlots::default();
-        let (for_devices, for_deletions) = (Semaphore::new(PASSES_MAX), Semaphore::new(PASSES_MAX));
-        let (mut started, mut passes) = (BTreeSet::new(), FuturesUnordered::new());
+        let for_devices = Semaphore::new(PASSES_MAX);
+        let for_deletions = Semaphore::new(PASSES_MAX);
+        let mut started = BTreeSet::new();
+        let mut passes = FuturesUnordered::new();
         loop {
-            let (now, can_start) = (Instant::now(), started.len() < STARTED_MAX);
+            let now = Instant::now();
+            let can_start = started.len() < STARTED_MAX;
             if can_start && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
                     // The user is checked again, here or by the shard's next leader.

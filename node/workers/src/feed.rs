@@ -178,7 +178,8 @@ impl EventFeed {
         for shard in config.shards.values() {
             pending.push(self.catch_up_slots(shard.slots.clone()));
         }
-        let (mut feeds, deadline) = (Vec::new(), Instant::now() + SLOW_SHARD_TIMEOUT);
+        let mut feeds = Vec::new();
+        let deadline = Instant::now() + SLOW_SHARD_TIMEOUT;
         loop {
             let next = match enough(&feeds) {
                 true => timeout_at(deadline, pending.next()).await.unwrap_or(None),

@@ -34,6 +34,7 @@ fn encode_json_message(bencher: divan::Bencher<'_, '_>) {
         chain: chat::Chain::default(),
         erased: None,
     };
-    let (to, status) = (Destination::Receiver("bob"), DeliveryStatus::default());
+    let to = Destination::Receiver("bob");
+    let status = DeliveryStatus::default();
     bencher.bench(|| server::encode(&Message::new(&message, None, to, status)));
 }

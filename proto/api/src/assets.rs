@@ -61,7 +61,8 @@ pub struct Attachment {
 
 impl From<&chat::Attachment> for Attachment {
     fn from(file: &chat::Attachment) -> Self {
-        let (name, media_type) = (file.name.clone(), file.media_type.clone());
+        let name = file.name.clone();
+        let media_type = file.media_type.clone();
         Self { uri: format!("/v1.0/asset/{}", file.asset), name, media_type, size: file.size }
     }
 }

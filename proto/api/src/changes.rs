@@ -189,7 +189,8 @@ impl From<&chat::Change> for Change {
     fn from(change: &chat::Change) -> Self {
         use chat::ChangeKind as Kind;
 
-        let (conversation, seq) = (change.conversation, change.kind.seq());
+        let conversation = change.conversation;
+        let seq = change.kind.seq();
         let of = |kind| Self {
             conversation_id: conversation.into(),
             change: change.number.0,

@@ -135,7 +135,8 @@ impl Message {
         to: Destination<'_>,
         status: DeliveryStatus,
     ) -> Self {
-        let (body, conversation) = (&message.body, message.conversation);
+        let body = &message.body;
+        let conversation = message.conversation;
         let (receiver_id, group_id) = destination_ids(to);
         let server_timestamp = DateTime::from(message.at);
         let id_of = |seq| chat::CanonicalId { conversation, seq }.into();

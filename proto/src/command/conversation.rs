@@ -176,7 +176,9 @@ fn cleanup_to_wire(command: &CleanupCommand) -> Wire {
             Wire::DeleteMessage(log::DeleteMessage { seq: seq.0 })
         }
         CleanupCommand::EraseReaction { user, seq, change } => {
-            let (user, seq, change) = (user.to_string(), seq.0, change.0);
+            let user = user.to_string();
+            let seq = seq.0;
+            let change = change.0;
             Wire::EraseReaction(log::EraseReaction { user, seq, change })
         }
         CleanupCommand::CloseDirect { user } => {
@@ -205,7 +207,8 @@ fn restriction_to_wire(by: &UserId, user: &UserId, imposed: bool) -> log::SetRes
 }
 
 fn invitation_to_wire(user: &UserId, inviter: &UserId, id: InvitationId) -> log::UseInvitation {
-    let (user, inviter) = (user.to_string(), inviter.to_string());
+    let user = user.to_string();
+    let inviter = inviter.to_string();
     log::UseInvitation { user, inviter, invitation: Some(id.into()) }
 }
 

@@ -24,7 +24,8 @@ fn create_group() -> impl Strategy<Value = Chat> {
     (group(), text(20), user(), users(), any::<[bool; 2]>()).prop_map(
         |(group, name, owner, members, [all, channel])| {
             let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
-            let (passive, custom) = (false, None);
+            let passive = false;
+            let custom = None;
             let origin = all.then_some(chat::GroupOrigin::User);
             Chat::CreateGroup {
                 group,
@@ -48,8 +49,8 @@ fn chat_command() -> impl Strategy<Value = Chat> {
         (user(), device(), proptest::option::of(user()), numbers, message_id(), salted_body())
             .prop_map(
                 |(sender, device, receiver, (order, epoch, predecessor), message_id, body)| {
-                    let (order, epoch) =
-                        ((order != 0).then_some(OrderNumber(order)), GrantEpoch(epoch));
+                    let order = (order != 0).then_some(OrderNumber(order));
+                    let epoch = GrantEpoch(epoch);
                     let predecessor = predecessor.map(chat::Fingerprint);
                     Chat::Send(SendMessage {
                         sender,
@@ -107,15 +108,16 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
     use chat::CleanupCommand as Cleanup;
     let removal = |(user, device, seq, has_rows): (UserId, _, chat::Seq, [bool; 2])| {
         let cursor = chat::Cursor { delivered: seq, ..chat::Cursor::new(user.clone()) };
-        let (last_order, last_message) = (OrderNumber(seq.0), chat::Fingerprint(seq.0));
+        let last_order = OrderNumber(seq.0);
+        let last_message = chat::Fingerprint(seq.0);
         let sender_state = chat::SenderState {
             user: user.clone(),
             last_order,
             last_message,
             usage: chat::Usage::default(),
         };
-        let (cursor, sender_state) =
-            (has_rows[0].then_some(cursor), has_rows[1].then_some(sender_state));
+        let cursor = has_rows[0].then_some(cursor);
+        let sender_state = has_rows[1].then_some(sender_state);
         Cleanup::RemoveDevice { user, device, cursor, sender_state }
     };
     prop_oneof![

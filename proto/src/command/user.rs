@@ -155,7 +155,8 @@ fn to_wire(command: &UserCommand) -> Wire {
         }
         UserCommand::Delete { erase } => Wire::DeleteUser(log::DeleteUser { erase: *erase }),
         UserCommand::FinishCleanup { requested, ended_up_to } => {
-            let (requested, ended_up_to_ms) = (*requested, ended_up_to.0);
+            let requested = *requested;
+            let ended_up_to_ms = ended_up_to.0;
             Wire::FinishCleanup(log::FinishCleanup { requested, ended_up_to_ms })
         }
         UserCommand::Push { push, command } => push::to_wire(*push, command),

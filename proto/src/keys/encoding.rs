@@ -262,7 +262,8 @@ impl Field for AuditId {
 
     fn decode(raw: RawField<'_>) -> Result<Self, Box<dyn Error>> {
         let mut bytes = raw.bytes;
-        let (at_ms, index) = (bytes.try_get_u64()?, bytes.try_get_u64()?);
+        let at_ms = bytes.try_get_u64()?;
+        let index = bytes.try_get_u64()?;
         Ok(Self { at_ms, index, command: bytes.try_get_u32()? })
     }
 }

@@ -236,7 +236,8 @@ fn message_range_excludes_its_end() {
 
 #[test]
 fn outbox_and_staging_ranges_are_separate_per_group() {
-    let (one, other) = (::cluster_config::GroupId(1), ::cluster_config::GroupId(2));
+    let one = ::cluster_config::GroupId(1);
+    let other = ::cluster_config::GroupId(2);
     assert!(within(&outbox_range(one), &outbox(one, u64::MAX)));
     assert!(!within(&outbox_range(one), &outbox(other, 0)));
     assert!(within(&staging_range(one), &staging(one, &[0xFF; 90])));

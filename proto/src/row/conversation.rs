@@ -172,7 +172,9 @@ impl GroupInfo {
 
 /// Encodes a conversation's MLS group info.
 pub fn encode_group_info(group: &GroupInfo) -> Bytes {
-    let (epoch, seq, info) = (group.epoch.0, group.seq.0, group.info.clone());
+    let epoch = group.epoch.0;
+    let seq = group.seq.0;
+    let info = group.info.clone();
     rows::GroupInfo { epoch, seq, info }.encode_to_vec().into()
 }
 
@@ -226,7 +228,9 @@ pub fn decode_member_progress(bytes: &[u8]) -> Result<(Member, UserProgress), De
         joined_change: ChangeNumber(row.joined_change),
         passive: row.passive,
     };
-    let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
+    let delivered = Seq(row.delivered);
+    let read = Seq(row.read);
+    let public_read = Seq(row.public_read);
     let foreground = Seq(row.delivered.saturating_sub(row.background));
     Ok((member, UserProgress { delivered, foreground, read, public_read }))
 }
@@ -332,7 +336,9 @@ pub fn encode_member_history(ended: &MemberHistory) -> Bytes {
 pub fn decode_member_history(bytes: &[u8]) -> Result<MemberHistory, DecodeError> {
     let row =
         rows::MemberHistory::decode(bytes).map_err(DecodeError::for_field("member_history"))?;
-    let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
+    let delivered = Seq(row.delivered);
+    let read = Seq(row.read);
+    let public_read = Seq(row.public_read);
     let foreground = Seq(row.delivered.saturating_sub(row.background));
     Ok(MemberHistory {
         progress: UserProgress { delivered, foreground, read, public_read },

@@ -42,7 +42,8 @@ pub fn decode_receipts(bytes: &[u8]) -> Result<ReceiptSummary, DecodeError> {
 }
 
 fn histogram_to_wire(histogram: &SeqHistogram) -> rows::SeqHistogram {
-    let (mut row, mut previous) = (rows::SeqHistogram::default(), 0);
+    let mut row = rows::SeqHistogram::default();
+    let mut previous = 0;
     for (seq, count) in &histogram.0 {
         row.gaps.push(seq.0 - previous);
         row.counts.push(u32::try_from(*count).expect("the number of members is bounded"));
@@ -59,7 +60,8 @@ fn histogram_from_wire(
     if gaps.len() != counts.len() {
         return Err(DecodeError::new(field, "must have one count for each seq"));
     }
-    let (mut entries, mut seq) = (Vec::with_capacity(gaps.len()), 0_u64);
+    let mut entries = Vec::with_capacity(gaps.len());
+    let mut seq = 0_u64;
     for (gap, count) in gaps.into_iter().zip(counts) {
         seq = seq.checked_add(gap).ok_or_else(|| DecodeError::new(field, "a seq is too large"))?;
         entries.push((Seq(seq), u64::from(count)));
@@ -99,7 +101,8 @@ fn members_from_wire(
 ) -> Result<UnreadableByMember, DecodeError> {
     let mut members = UnreadableByMember::new();
     for entry in entries {
-        let (joined_at, ranges) = (Seq(entry.joined_at_seq), unreadable_from_wire(&entry.ranges)?);
+        let joined_at = Seq(entry.joined_at_seq);
+        let ranges = unreadable_from_wire(&entry.ranges)?;
         let user = convert::user("receipts.unreadable", &entry.user)?;
         members.insert(user, MemberUnreadable { joined_at, ranges });
     }

@@ -159,7 +159,8 @@ proptest! {
         seen in proptest::collection::btree_map(crate::arbitrary::device(), timestamp(), 0..4),
         issuer in text(20), addresses in proptest::collection::vec(any::<u64>(), 0..4),
     ) {
-        let (signed_out_at, origin) = (last_seen, crate::convert::account_origin(issuer, joined.0 % 2 == 0));
+        let signed_out_at = last_seen;
+        let origin = crate::convert::account_origin(issuer, joined.0 % 2 == 0);
         let custom = Some(chat::CustomData::parse(r#"{"a":1.0}"#).expect("an object"));
         let issuer_name = Some(chat::IssuerName { name: display_name.clone(), issued_at: last_seen });
         let evicted_devices = seen.clone();
@@ -202,7 +203,8 @@ proptest! {
         at in timestamp(), one in any::<u64>(), other in any::<u64>(), id in conversation(),
         seq in seq(), reason in text(20), count in any::<u32>(),
     ) {
-        let (last, done) = (one.max(other), one.min(other));
+        let last = one.max(other);
+        let done = one.min(other);
         let registration = PushRegistration { last, done, ..PushRegistration::new(device, target, at) };
         prop_assert_eq!(decode_push_registration(&encode_push_registration(&registration)), Ok(registration));
         let notification = PushNotification { conversation: id, seq, at };

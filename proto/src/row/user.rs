@@ -225,7 +225,8 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
 /// Encodes an entry of a user's conversation list.
 pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
     let (peer, group) = convert::list_target_fields(&entry.to);
-    let (linked_at_ms, joined) = (entry.at.0, entry.joined.0);
+    let linked_at_ms = entry.at.0;
+    let joined = entry.joined.0;
     let ConversationListEntry { muted, pinned, archived, .. } = *entry;
     rows::ConversationListEntry { peer, group, linked_at_ms, joined, muted, pinned, archived }
         .encode_to_vec()

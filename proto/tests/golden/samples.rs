@@ -204,7 +204,9 @@ fn event_webhook() -> chat::Webhook {
 fn feed_row() -> proto::row::FeedRow {
     use chat::EventSubject::{Conversation, Member, Message, Reaction, Report, User};
 
-    let (id, message, bob) = (direct(), message().canonical_id(), || user("bob"));
+    let id = direct();
+    let message = message().canonical_id();
+    let bob = || user("bob");
     let subjects = [
         Message(message),
         Message(message),

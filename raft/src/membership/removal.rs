@@ -55,7 +55,8 @@ impl Raft {
         let position = |LogPosition { term, node, index }| Position { term, node, index };
         let summarize = |id: u32| {
             let state = journal.group(id).state();
-            let (last, purged) = (state.last.or(state.purged), state.purged);
+            let last = state.last.or(state.purged);
+            let purged = state.purged;
             let summary = LogSummary {
                 last: last.map(position),
                 purged: purged.map(position),

@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn lagging_replica_is_throttled_unless_needed_or_behind_too_long() {
-        let (mut throttle, start) = (CatchUpThrottle::default(), Instant::now());
+        let mut throttle = CatchUpThrottle::default();
+        let start = Instant::now();
         assert_eq!(
             throttle.next_delay(true, false, start),
             Duration::ZERO,

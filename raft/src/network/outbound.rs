@@ -68,7 +68,8 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerClient {
-        let (group_network, to) = (self.clone(), NodeId(target));
+        let group_network = self.clone();
+        let to = NodeId(target);
         PeerClient { group_network, to, disk_full: false, throttle: CatchUpThrottle::default() }
     }
 }

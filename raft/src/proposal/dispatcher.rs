@@ -64,7 +64,8 @@ mod tests {
 
     /// Returns after how many turns [`yield_until_idle`] ends if the first `busy_turns` are busy.
     async fn count_turns(busy_turns: usize) -> usize {
-        let (mut waiting, mut turns) = (pin!(yield_until_idle()), 0);
+        let mut waiting = pin!(yield_until_idle());
+        let mut turns = 0;
         while futures::poll!(&mut waiting).is_pending() {
             if turns < busy_turns {
                 tokio::time::advance(IDLE_TURN).await;

@@ -240,7 +240,9 @@ impl ProposalQueue {
         if !state.is_established_leader() || state.in_flight.is_some() || state.queued.is_empty() {
             return None;
         }
-        let (mut commands, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         while let Some(queued) = state.queued.front() {
             let size = queued.command.len();
             let full = commands.len() >= self.limits.entry_commands_max

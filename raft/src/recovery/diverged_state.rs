@@ -42,7 +42,8 @@ impl Replica {
     }
 
     async fn wait_for_snapshot(&self) -> Result<(), Error> {
-        let (mut last_progress, mut next_request_at) = (Instant::now(), Instant::now());
+        let mut last_progress = Instant::now();
+        let mut next_request_at = Instant::now();
         while self.state_machine.is_resyncing() {
             let Some(leader) = self.leader_if_not_needed() else {
                 let reason = "the other voters have no quorum or no leader without this replica";

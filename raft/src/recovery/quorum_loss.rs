@@ -61,7 +61,8 @@ pub fn force_single_voter(
     let LogExtent { last, term } = log_extent(&log)?;
     let last =
         last.ok_or_else(|| FatalError::new(format!("group {group} has no log on this node")))?;
-    let (term, node) = (term + 1, survivor.0);
+    let term = term + 1;
+    let node = survivor.0;
     let vote = Vote { leader_id: leader_id(term, node), committed: false };
     write_blocking(|done| log.save_vote(codec::encode_vote(&vote), done))?;
     let voters = BTreeSet::from([node]);

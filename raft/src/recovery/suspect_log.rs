@@ -231,15 +231,16 @@ mod tests {
         let response = |(node, vote, index): &(u64, Vote, u64)| {
             (NodeId(*node), VoteResponse::new(*vote, end(*index), false))
         };
-        let (mut progress, others) =
-            (VerificationProgress::default(), [NodeId(1), NodeId(2)].into());
+        let mut progress = VerificationProgress::default();
+        let others = [NodeId(1), NodeId(2)].into();
         progress.update(&vote(2, 1, true), &others, &responses.iter().map(response).collect());
         progress.recovery_target
     }
 
     #[test]
     fn recovery_target_needs_a_current_leader_or_all_other_voters() {
-        let (current, stale) = (vote(2, 1, true), vote(1, 2, true));
+        let current = vote(2, 1, true);
+        let stale = vote(1, 2, true);
         assert_eq!(recovery_target(&[]), None);
         assert_eq!(recovery_target(&[(2, current, 5)]), None, "a follower may be behind");
         assert_eq!(recovery_target(&[(2, stale, 5)]), None, "a deposed leader may be behind");

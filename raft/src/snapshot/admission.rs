@@ -34,7 +34,8 @@ impl SnapshotAdmission {
     /// Wraps `chunks` in a stream that first waits for a permit, and yields an error if it gets
     /// none. All senders of a group share one permit.
     pub(crate) fn admit(&self, group: GroupId, chunks: ChunkStream) -> ChunkStream {
-        let (acquirer, renewer) = (self.clone(), self.clone());
+        let acquirer = self.clone();
+        let renewer = self.clone();
         let renewing = chunks.inspect_ok(move |chunk| match codec::is_end_chunk(chunk) {
             true => renewer.release(group),
             false => renewer.renew(group),

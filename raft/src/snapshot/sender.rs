@@ -39,7 +39,8 @@ impl SnapshotPart {
         row_offset: u64,
         chunk_bytes: usize,
     ) -> Result<Self, FatalError> {
-        let (mut chunks, mut end_offset) = (Vec::new(), row_offset);
+        let mut chunks = Vec::new();
+        let mut end_offset = row_offset;
         // The first part has only one chunk, so that little is read if the receiver refuses the
         // snapshot.
         let chunks_max = if row_offset == 0 { 1 } else { PART_CHUNKS };

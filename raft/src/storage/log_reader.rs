@@ -26,7 +26,8 @@ pub fn read_payloads_from(
 ) -> Result<Vec<(u64, Bytes)>, FatalError> {
     let log = journal.group(group.0);
     let end = log.state().last.map_or(0, |last| last.index + 1);
-    let (mut next, mut payloads) = (from.max(log.state().first), Vec::new());
+    let mut next = from.max(log.state().first);
+    let mut payloads = Vec::new();
     while next < end {
         let batch = read_payload_batch(&log, next..end)?;
         if batch.is_empty() {

@@ -60,7 +60,8 @@ impl SharedLogState {
         flush_notifier: FlushNotifier,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        let (durable_next, sizes) = (AtomicU64::new(0), Mutex::default());
+        let durable_next = AtomicU64::new(0);
+        let sizes = Mutex::default();
         Arc::new(Self {
             group,
             fatal_latch,

@@ -374,7 +374,8 @@ impl StateMachineHandle {
 
     /// Durably installs the staged snapshot and invalidates its staging id.
     pub(crate) async fn install(self: &Arc<Self>, state: AppliedState) -> Result<(), FatalError> {
-        let (handle, installed) = (Arc::clone(self), state.clone());
+        let handle = Arc::clone(self);
+        let installed = state.clone();
         let install = self.with_blocking(move |machine| {
             machine.install(installed)?;
             handle.staging.lock().reset();

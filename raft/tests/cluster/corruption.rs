@@ -23,7 +23,8 @@ fn frequent_snapshots(config: &mut Config) {
 
 /// Scrubs a node's journal and returns the numbers of the damaged segments.
 fn damaged_segments(cluster: &Cluster, node: NodeId) -> Vec<u32> {
-    let (mut after, mut corrupt) = (0, Vec::new());
+    let mut after = 0;
+    let mut corrupt = Vec::new();
     while let Some(mut scrub) = cluster.raft(node).scrub_journal(after) {
         after = scrub.segment();
         while scrub.read_chunk().expect("the disk is readable") > 0 {}
@@ -48,14 +49,16 @@ fn flip_random_bit(cluster: &Cluster, node: NodeId, rng_state: &mut u64) {
     let name = &names[random_below(names.len())];
     let bytes = disk.contents(name).expect("present");
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(60, |last| last + 1);
-    let (offset, bit) = (random_below(used), random_below(8));
+    let offset = random_below(used);
+    let bit = random_below(8);
     disk.flip_bits(name, offset as u64, 1 << bit).expect("present");
 }
 
 #[tokio::test]
 async fn damaged_segment_is_retired_before_a_restart_needs_it() {
     let mut cluster = Cluster::start(2, |_| {}).await;
-    let (mut rng_state, mut hits) = (7, 0);
+    let mut rng_state = 7;
+    let mut hits = 0;
     for round in 0..60 {
         for number in 0..5 {
             cluster.write(GROUP, &format!("{round}.{number}")).await;
@@ -196,7 +199,8 @@ async fn resync_aborts_when_the_other_voters_stop_committing() {
         cluster.write(GROUP, &format!("{number}")).await;
     }
     cluster.wait_converged(&ALL_NODES, GROUP, 20).await;
-    let (leader, followers) = (cluster.leader(GROUP).await, followers(&cluster).await);
+    let leader = cluster.leader(GROUP).await;
+    let followers = followers(&cluster).await;
     // No failure detector notices, as if the follower were lagging or cut off only from the leader.
     cluster.kill(followers[1]).await;
     let group = cluster.group(followers[0], GROUP);
@@ -214,7 +218,8 @@ async fn resync_aborts_when_the_other_voters_stop_committing() {
 async fn diverged_replica_does_not_lead_while_another_can() {
     let cluster =
         Cluster::start(2, |config| config.rebalance_delay = Duration::from_millis(50)).await;
-    let (diverged, other) = (preferred_leader(GROUP), GroupId(2));
+    let diverged = preferred_leader(GROUP);
+    let other = GroupId(2);
     let leads = |group| cluster.group(preferred_leader(group), group).status().is_leader;
     eventually("both groups have their preferred leader", || async {
         leads(GROUP) && leads(other)

@@ -240,7 +240,8 @@ async fn leadership_transfer_succeeds_and_proposals_continue() {
 #[tokio::test]
 async fn transfer_to_an_isolated_node_does_not_stall_the_group() {
     let (cluster, leader) = stable_cluster().await;
-    let (to, third) = (others(leader)[0], others(leader)[1]);
+    let to = others(leader)[0];
+    let third = others(leader)[1];
     // The target is isolated, and no failure detector has noticed yet.
     cluster.isolate(to);
     let old = cluster.group(leader, GROUP);

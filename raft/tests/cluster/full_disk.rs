@@ -143,7 +143,8 @@ async fn low_quorum_accepts_only_reserve_commands_and_full_quorum_none() {
 async fn reserve_of_a_voter_needed_for_quorum_is_protected() {
     let mut cluster = Cluster::start(1, fast_rebalance).await;
     cluster.write(GROUP, "before").await;
-    let (low, dead) = (ALL_NODES[0], ALL_NODES[1]);
+    let low = ALL_NODES[0];
+    let dead = ALL_NODES[1];
     cluster.kill(dead).await;
     cluster.report_down(dead);
     cluster.write(GROUP, "two are enough").await;

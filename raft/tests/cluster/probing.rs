@@ -14,7 +14,9 @@ use crate::harness::Cluster;
 /// seeds 718 and 851).
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_is_far_behind_rejects_entries_without_waiting() {
-    let (group, leader, follower) = (GroupId(1), NodeId(1), NodeId(2));
+    let group = GroupId(1);
+    let leader = NodeId(1);
+    let follower = NodeId(2);
     let cluster = Cluster::start(1, |_| {}).await;
     cluster.write(group, "first").await;
     let position = |index| Some(peer::LogId { term: 50, node: leader.0, index });

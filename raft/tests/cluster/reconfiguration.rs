@@ -203,10 +203,8 @@ async fn new_leader_completes_an_interrupted_membership_change() {
     cluster.join(NodeId(5)).await;
     cluster.change_membership(GROUP, &membership(&[1, 2, 3], &[4, 5])).await;
     let old = cluster.leader(GROUP).await;
-    let (others, mut history) = (
-        FIVE_NODES.into_iter().filter(|id| *id != old).collect::<Vec<_>>(),
-        WriteHistory::default(),
-    );
+    let others = FIVE_NODES.into_iter().filter(|id| *id != old).collect::<Vec<_>>();
+    let mut history = WriteHistory::default();
     // Adding a learner commits without it, and the leader promotes only learners that have answered.
     eventually("the leader knows the progress of every replica", || async {
         cluster.group(old, GROUP).replication_lag().len() == FIVE_NODES.len()

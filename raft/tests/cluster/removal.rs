@@ -46,7 +46,8 @@ fn start_empty(
     cluster: &Cluster,
     mode: StartMode,
 ) -> (ListStore, JoinHandle<Result<Group, Error>>) {
-    let (store, raft) = (ListStore::default(), cluster.raft(MOVING).clone());
+    let store = ListStore::default();
+    let raft = cluster.raft(MOVING).clone();
     let machine = store.state_machine();
     let start = async move { raft.start(GROUP, machine, mode, preferred_leader(GROUP)).await };
     (store, tokio::spawn(start))

@@ -221,7 +221,8 @@ async fn disconnect_during_long_install_resends_one_part_and_waits() {
         !store.is_block_pending(BlockPoint::Install)
     })
     .await;
-    let (transfers, baseline) = (cluster.network.snapshots(), cluster.network.chunks());
+    let transfers = cluster.network.snapshots();
+    let baseline = cluster.network.chunks();
     // After this write, a restarted transfer would send a newer snapshot.
     cluster.write(GROUP, "meanwhile").await;
     sleep(LONG_INSTALL).await;

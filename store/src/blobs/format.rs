@@ -75,7 +75,8 @@ impl SegmentCodec {
             return Err(self.corruption_error(0, "not a blob file"));
         }
         if header[7] != VERSION {
-            let (found, expected) = (u32::from(header[7]), u32::from(VERSION));
+            let found = u32::from(header[7]);
+            let expected = u32::from(VERSION);
             return Err(StoreError::WrongVersion { file: self.display_path(), found, expected });
         }
         if header != self.header() {
@@ -94,7 +95,8 @@ impl SegmentCodec {
         let body = body.ok_or_else(|| {
             self.corruption_error(length, "the file is truncated inside its header")
         })?;
-        let (full, rest) = (body / self.stride(), body % self.stride());
+        let full = body / self.stride();
+        let rest = body % self.stride();
         let overhead = self.overhead() as u64;
         let bytes = full * SEGMENT_BYTES as u64;
         match rest {

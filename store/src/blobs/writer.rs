@@ -207,8 +207,8 @@ impl BlobWriter {
         self.sync()?;
         // The tail goes to a separate file that is replaced atomically, because later appends would
         // overwrite it in the main file.
-        let (name, part) =
-            (tail_file_name(&self.name), format!("{}{PARTIAL_SUFFIX}", tail_file_name(&self.name)));
+        let name = tail_file_name(&self.name);
+        let part = format!("{}{PARTIAL_SUFFIX}", tail_file_name(&self.name));
         let failed = |error| self.codec.io_error("write", &error);
         let _guard = self.guard.active_writes.register(&part);
         let file = self.dir.create(&part).map_err(failed)?;

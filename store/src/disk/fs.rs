@@ -177,7 +177,8 @@ impl Disk for FsDisk {
     }
 
     fn space(&self) -> Option<DiskSpace> {
-        let (now, last) = (monotonic_now(), *self.space.lock());
+        let now = monotonic_now();
+        let last = *self.space.lock();
         if let Some((space, _)) = last.filter(|(_, at)| now < *at + SPACE_AGE_MAX) {
             return Some(space);
         }

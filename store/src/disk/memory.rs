@@ -482,8 +482,8 @@ mod tests {
     #[test]
     fn unsynced_changes_are_visible_but_not_durable() {
         let disk = MemoryDisk::default();
-        let (old, new) =
-            (disk.create("old").expect("enough space"), disk.create("new").expect("enough space"));
+        let old = disk.create("old").expect("enough space");
+        let new = disk.create("new").expect("enough space");
         disk.remove("new").expect("the file exists");
         disk.sync_dir().expect("no fault is injected");
         old.write_at(b"durable", 0).expect("enough space");
@@ -491,7 +491,8 @@ mod tests {
         old.write_at(b"pending", 0).expect("enough space");
         drop(new);
         disk.create("later").expect("enough space");
-        let (copy, durable) = (disk.copy(), disk.durable_copy());
+        let copy = disk.copy();
+        let durable = disk.durable_copy();
         assert_eq!(copy.contents("old").expect("the file exists"), b"pending");
         assert_eq!(durable.contents("old").expect("the file exists"), b"durable");
         assert!(copy.contents("later").is_ok() && durable.contents("later").is_err());

@@ -40,7 +40,8 @@ fn chown_to_dir_owner(dir: &Path) -> io::Result<()> {
 
 /// Uses file descriptors instead of paths, because the directory's owner could swap in a symlink.
 fn chown_recursively(dir: BorrowedFd<'_>, owner: &Stat) -> io::Result<()> {
-    let (user, group) = (Uid::from_raw(owner.st_uid), Gid::from_raw(owner.st_gid));
+    let user = Uid::from_raw(owner.st_uid);
+    let group = Gid::from_raw(owner.st_gid);
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();

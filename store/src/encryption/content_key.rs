@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn chunk_id_and_ciphertext_are_deterministic_per_key() {
-        let (one, other) = (key(1), key(2));
+        let one = key(1);
+        let other = key(2);
         let chunk_id = one.chunk_id(b"rows");
         assert_eq!(one.seal(&chunk_id, b"rows"), key(1).seal(&chunk_id, b"rows"));
         assert_ne!(chunk_id, other.chunk_id(b"rows"));

@@ -73,7 +73,8 @@ impl std::fmt::Debug for NodeKey {
 /// Creates the key file atomically, so an interrupted start leaves no partial key. If another
 /// process created it first, that key is kept.
 fn create_key_file(path: &Path, entropy: &dyn Entropy) -> io::Result<()> {
-    let (mut key, mut suffix) = ([0; KEY_BYTES], [0; 8]);
+    let mut key = [0; KEY_BYTES];
+    let mut suffix = [0; 8];
     entropy.fill(&mut key);
     entropy.fill(&mut suffix);
     let temp_path = path.with_extension(format!("{:016x}.new", u64::from_be_bytes(suffix)));

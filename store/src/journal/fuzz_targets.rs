@@ -39,11 +39,13 @@ fn build_segment(bytes: &[u8]) -> Vec<u8> {
         SegmentHeader { identity: IDENTITY, segment: SEGMENT_NUMBER, epoch: 1, initial_len: 0 };
     let mut segment = header.encode();
     let mut bytes = bytes.iter().copied();
-    let (mut number, mut chain) = (1, 0);
+    let mut number = 1;
+    let mut chain = 0;
     while let Some(flags) = bytes.next() {
         let offset = segment.len();
         let mut batch = vec![0; BATCH_HEADER_BYTES];
-        let (mut count, mut body) = (0, 0);
+        let mut count = 0;
+        let mut body = 0;
         for _ in 0..bytes.next().unwrap_or_default() % 8 {
             let Some(record) = build_record(&mut bytes) else { break };
             let at = offset + batch.len();

@@ -169,7 +169,8 @@ mod tests {
             vote: Option<Vec<u8>>, committed: Option<Vec<u8>>, first: u64,
             purged in position(), last in position(),
         ) {
-            let (vote, committed) = (vote.map(Bytes::from), committed.map(Bytes::from));
+            let vote = vote.map(Bytes::from);
+            let committed = committed.map(Bytes::from);
             let metadata = GroupMetadata { vote, committed, purged, first, last };
             prop_assert_eq!(GroupMetadata::decode(&metadata.encode()), Some(metadata));
         }

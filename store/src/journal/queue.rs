@@ -106,7 +106,8 @@ pub(crate) struct WriteQueue {
 impl WriteQueue {
     pub(crate) fn new(batch_bytes_max: usize, reserve_bytes: u64, segment_free_bytes: u64) -> Self {
         let state = Mutex::new(QueueState { segment_free_bytes, ..QueueState::default() });
-        let (batch_ready, drained) = (Condvar::new(), Condvar::new());
+        let batch_ready = Condvar::new();
+        let drained = Condvar::new();
         Self { state, batch_ready, drained, batch_bytes_max, reserve_bytes }
     }
 

@@ -93,7 +93,8 @@ fn report_cut(
     writer: &JournalWriter,
     suspects: &SuspectGroups,
 ) -> Result<(), StoreError> {
-    let (segment, offset) = (segment_name(writer.active.number), writer.offset);
+    let segment = segment_name(writer.active.number);
+    let offset = writer.offset;
     match reader.bad_tail {
         Some(BadTail { is_incomplete: true, .. }) => {
             tracing::info!(segment, offset, "cutting an incomplete last batch off the journal");
@@ -412,7 +413,8 @@ impl RecoveryReader {
             return Ok(());
         }
         if self.requires_encryption && header.is_plaintext_entry() {
-            let (index, group) = (header.position.index, header.group);
+            let index = header.position.index;
+            let group = header.group;
             return Err(format!("entry {index} of group {group} is not encrypted"));
         }
         let known = self.groups.contains_key(&header.group);
@@ -509,7 +511,8 @@ mod tests {
 
     #[test]
     fn two_empty_segments_after_the_active_one_are_not_corruption() {
-        let (disk, config) = (Arc::new(MemoryDisk::default()), JournalConfig::new([7; 16]));
+        let disk = Arc::new(MemoryDisk::default());
+        let config = JournalConfig::new([7; 16]);
         let recover = || recover(Arc::clone(&disk) as Arc<dyn Disk>, &config);
         let initial = recover().expect("an empty directory");
         // Power fails before the first segment is sealed.

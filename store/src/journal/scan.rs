@@ -98,7 +98,8 @@ impl<'a> SegmentScanner<'a> {
         bytes: &'a [u8],
     ) -> Option<Vec<(RecordHeader, &'a [u8], usize)>> {
         let mut records = Vec::with_capacity((batch.records as usize).min(bytes.len()));
-        let (mut at, mut body) = (BATCH_HEADER_BYTES, 0);
+        let mut at = BATCH_HEADER_BYTES;
+        let mut body = 0;
         for _ in 0..batch.records {
             let record_offset = self.offset + at;
             let (header, payload, checksum) =

@@ -168,8 +168,11 @@ impl SegmentSet {
         epoch: u64,
         files: SegmentFiles,
     ) -> Self {
-        let (files, live, naming) = (Mutex::new(files), Mutex::default(), Mutex::default());
-        let (damaged, retired) = (AtomicU32::new(0), AtomicU32::new(0));
+        let files = Mutex::new(files);
+        let live = Mutex::default();
+        let naming = Mutex::default();
+        let damaged = AtomicU32::new(0);
+        let retired = AtomicU32::new(0);
         Self { disk, identity, epoch, segment_bytes, files, live, naming, damaged, retired }
     }
 
@@ -343,7 +346,8 @@ impl SegmentSet {
         let TempSegment { name: temp, file, capacity } = temp;
         let last = self.files.lock().by_number.keys().next_back().copied();
         let number = last.unwrap_or(0).checked_add(1).expect("2^32 segments are 64 PiB");
-        let (identity, epoch) = (self.identity, self.epoch);
+        let identity = self.identity;
+        let epoch = self.epoch;
         let header = SegmentHeader { identity, segment: number, epoch, initial_len: capacity };
         let name = segment_name(number);
         let io_error = |error| StoreError::io_during("create", &name, &error);

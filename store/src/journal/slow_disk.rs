@@ -190,7 +190,8 @@ mod tests {
         /// Writes batches of the given `latency` for `span`. Returns whether the disk was slow at
         /// the end, and how many checks found it slow.
         fn write(&mut self, latency: Duration, span: Duration) -> (bool, usize) {
-            let (end, mut slow_checks) = (self.now + span, 0);
+            let end = self.now + span;
+            let mut slow_checks = 0;
             let mut next_check = self.now;
             while self.now < end {
                 let number = self.detector.start_write(self.now);

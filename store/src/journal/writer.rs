@@ -91,7 +91,9 @@ impl JournalWriter {
     /// group metadata.
     fn finalize_batch(&mut self, batch: &mut PendingBatch, flags: u32) -> Result<(), StoreError> {
         let buffer = &mut batch.buffer;
-        let (mut at, mut body, mut records) = (BATCH_HEADER_BYTES, 0, 0);
+        let mut at = BATCH_HEADER_BYTES;
+        let mut body = 0;
+        let mut records = 0;
         while at < buffer.len() {
             let header =
                 RecordHeader::peek(&buffer[at..]).expect("the queue holds complete records");

@@ -386,8 +386,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
         // a new drain started. That could expose part of a batch, so retry.
         for _ in 0..OPTIMISTIC_SCANS_MAX {
             let buffer = self.shared.buffer.read();
-            let (changes, drain_count) =
-                (buffer.changes_in(&range, direction, rows_max), buffer.drain_count);
+            let changes = buffer.changes_in(&range, direction, rows_max);
+            let drain_count = buffer.drain_count;
             drop(buffer);
             let rows = self.shared.scan_merged(changes, &range, direction, rows_max)?;
             if self.shared.buffer.read().drain_count == drain_count {
@@ -523,7 +523,8 @@ mod tests {
             layers in [changes(), changes(), changes()],
             rows_max in 1_usize..14,
         ) {
-            let (tables, model) = (tables(), MemoryTables::new());
+            let tables = tables();
+            let model = MemoryTables::new();
             layers.iter().for_each(|layer| model.write(batch_of(layer)).expect("written"));
             tables.shared.inner.write(batch_of(&layers[0])).expect("written");
             tables.write(batch_of(&layers[1])).expect("written");
@@ -649,7 +650,8 @@ mod tests {
         tables.write(both("1")).expect("written");
         tables.flush().expect("drained");
         tables.write(put("b", "2")).expect("written");
-        let (writer, next) = (Arc::clone(&tables), both("3"));
+        let writer = Arc::clone(&tables);
+        let next = both("3");
         *tables.shared.inner.on_scan.lock() = Some(Box::new(move || {
             assert!(writer.shared.buffer.try_write().is_some(), "the scan blocks writers");
             writer.write(next).expect("written");

@@ -71,7 +71,8 @@ pub fn open_tables(
     let claim = || TablesDir::claim(path.as_ref(), &marker);
     Ok(match engine {
         Engine::Fjall => {
-            let (dir, caches) = (Arc::new(claim()?), TreeCaches::new(options.cache_bytes));
+            let dir = Arc::new(claim()?);
+            let caches = TreeCaches::new(options.cache_bytes);
             let open = |kind| FjallTables::open(Arc::clone(&dir), kind, &caches);
             let rows = with_encryption(open(TreeKind::Rows)?, options, options.is_packed);
             let packs = with_encryption(open(TreeKind::Packs)?, options, |_| false);
@@ -99,8 +100,8 @@ pub fn open_raw_tables(path: impl AsRef<Path>) -> Result<(Engine, Arc<dyn Tables
     let options = TablesOptions::default();
     let tables: Arc<dyn Tables> = match marker.engine {
         Engine::Fjall => {
-            let (dir, caches) =
-                (TablesDir::claim(path, &marker)?, TreeCaches::new(options.cache_bytes));
+            let dir = TablesDir::claim(path, &marker)?;
+            let caches = TreeCaches::new(options.cache_bytes);
             Arc::new(FjallTables::open(Arc::new(dir), TreeKind::Rows, &caches)?)
         }
         Engine::Sled => Arc::new(SledTables::open(TablesDir::claim(path, &marker)?, &options)?),

@@ -187,7 +187,8 @@ impl PackedTables {
     fn find_live_values(&self) -> Result<(u64, Vec<u64>), StoreError> {
         let shared = &self.shared;
         let next_pack = self.next_pack.lock();
-        let (end, mut rows) = (*next_pack, shared.rows.view(all_keys())?);
+        let end = *next_pack;
+        let mut rows = shared.rows.view(all_keys())?;
         drop(next_pack);
         let first = shared.packs.scan(all_keys(), Direction::Ascending, 1)?.pop();
         let first = first.map_or(Ok(end), |(key, _)| shared.pack_number(&key))?.min(end);
@@ -206,8 +207,10 @@ impl PackedTables {
     fn remove_dead_values(&self, first: u64, live: &[u64]) -> Result<(), StoreError> {
         let shared = &self.shared;
         let range = KeyRange::new(pack_key(first), pack_key(first + live.len() as u64));
-        let (mut packs, mut compressor) = (shared.packs.view(range)?, new_compressor());
-        let (mut batch, mut bytes) = (Batch::new(), 0);
+        let mut packs = shared.packs.view(range)?;
+        let mut compressor = new_compressor();
+        let mut batch = Batch::new();
+        let mut bytes = 0;
         while let Some((key, stored)) = packs.next()? {
             let mask = live[(shared.pack_number(&key)? - first) as usize];
             if mask == 0 {
@@ -246,7 +249,8 @@ impl Tables for PackedTables {
         direction: Direction,
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError> {
-        let (_reading, mut last) = (self.reads.read(), None);
+        let _reading = self.reads.read();
+        let mut last = None;
         let mut rows = self.shared.rows.scan(range, direction, rows_max)?;
         for (key, value) in &mut rows {
             *value = self.shared.resolve(key, std::mem::take(value), &mut last)?;
@@ -257,8 +261,11 @@ impl Tables for PackedTables {
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         assert_bounds(&batch);
         let mut next_pack = self.next_pack.lock();
-        let (mut rows, mut packs) = (Batch::with_capacity(batch.len()), Batch::new());
-        let (mut compressor, mut pack, mut bytes) = (new_compressor(), PackRows::new(), 0);
+        let mut rows = Batch::with_capacity(batch.len());
+        let mut packs = Batch::new();
+        let mut compressor = new_compressor();
+        let mut pack = PackRows::new();
+        let mut bytes = 0;
         for RowChange { key, value } in batch.changes() {
             match value {
                 Some(value) if (self.shared.is_packed)(key) => {
@@ -271,7 +278,8 @@ impl Tables for PackedTables {
                     let needs_own_pack = value.len() >= PACK_BYTES && !pack.is_empty();
                     if needs_own_pack || bytes >= PACK_BYTES || pack.len() == PACK_VALUES_MAX {
                         packs.put(pack_key(*next_pack), encode_pack(&mut compressor, &pack));
-                        (*next_pack, bytes) = (*next_pack + 1, 0);
+                        *next_pack += 1;
+                        bytes = 0;
                         pack.clear();
                     }
                     rows.put(key.clone(), Pointer { pack: *next_pack, index: pack.len() }.encode());
@@ -296,7 +304,8 @@ impl Tables for PackedTables {
     }
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
-        let (rows, shared) = (self.shared.rows.view(range)?, Arc::clone(&self.shared));
+        let rows = self.shared.rows.view(range)?;
+        let shared = Arc::clone(&self.shared);
         Ok(Box::new(PackedView { rows, shared, last: None }))
     }
 

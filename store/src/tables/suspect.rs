@@ -50,7 +50,8 @@ pub fn verify_suspect_tables(
         from.push(0);
     }
     let mut rows = tables.view(KeyRange::new(from, vec![0xff; KEY_BYTES_MAX]))?;
-    let (mut rows_read, mut resume_key) = (0_u64, None);
+    let mut rows_read = 0_u64;
+    let mut resume_key = None;
     while let Some((key, _)) = rows.next()? {
         if rows_read.is_multiple_of(POINT_LOOKUP_INTERVAL) {
             if is_out_of_time() {

@@ -26,7 +26,8 @@ pub const IN_FLIGHT_MAX: u64 = 64;
 /// Reads a journal's contents into a model.
 pub fn read_model(journal: &Journal) -> JournalModel {
     let groups = (0..GROUPS).map(|group| {
-        let (log, state) = (journal.group(group), support::state(journal, group));
+        let log = journal.group(group);
+        let state = support::state(journal, group);
         let entries = log.read(0, u64::MAX, usize::MAX).expect("readable");
         let entries = entries.into_iter().map(|entry| (entry.index, entry)).collect();
         (group, GroupModel { vote: state.vote, purged: state.purged, entries })
@@ -42,7 +43,8 @@ pub fn write_if_child() {
     let seed = std::env::var(SEED_ENV).expect("the parent sets it").parse().expect("a number");
     let disk = FsDisk::open(dir).expect("opens");
     let journal = Journal::open(Arc::new(disk), support::config()).expect("opens");
-    let (mut model, mut rng) = (read_model(&journal), SeededRng(seed));
+    let mut model = read_model(&journal);
+    let mut rng = SeededRng(seed);
     let acknowledged = Arc::new(AtomicU64::new(0));
     println!("ready");
     for submitted in 1_u64.. {
@@ -115,7 +117,9 @@ pub fn check_recovered(
     seed: u64,
     acknowledged: u64,
 ) -> Result<JournalModel, String> {
-    let (recovered, mut model, mut rng) = (read_model(journal), base.clone(), SeededRng(seed));
+    let recovered = read_model(journal);
+    let mut model = base.clone();
+    let mut rng = SeededRng(seed);
     for applied in 0..=acknowledged + IN_FLIGHT_MAX {
         let call = model.random_call(&mut rng, GROUPS);
         if applied >= acknowledged {

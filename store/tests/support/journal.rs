@@ -123,7 +123,8 @@ impl JournalModel {
     pub fn random_call(&self, rng: &mut SeededRng, groups: u32) -> JournalCall {
         let group = rng.below(u64::from(groups)) as u32;
         let current = self.groups.get(&group).cloned().unwrap_or_default();
-        let (first, last) = (current.entries.keys().next().copied(), current.last());
+        let first = current.entries.keys().next().copied();
+        let last = current.last();
         let term = last.map_or(1, |last| last.term) + u64::from(rng.below(8) == 0);
         let append = |rng: &mut SeededRng| {
             let from = last.map_or(rng.below(2), |last| last.index + 1);
@@ -224,7 +225,8 @@ impl RandomWorkload {
     /// Submits one random call and applies it to the model.
     pub fn submit_random_call(&mut self, journal: &Journal) {
         let call = self.model.random_call(&mut self.rng, self.groups);
-        let (number, acknowledged) = (self.calls.len(), Arc::clone(&self.acknowledged));
+        let number = self.calls.len();
+        let acknowledged = Arc::clone(&self.acknowledged);
         let log = journal.group(call.group());
         let done: CompletionCallback = Box::new(move |result| {
             if result.is_ok() {
@@ -283,7 +285,8 @@ impl RandomWorkload {
                 }
             }
         }
-        let (acknowledged, submitted) = (self.acknowledged(), self.calls.len());
+        let acknowledged = self.acknowledged();
+        let submitted = self.calls.len();
         Err(format!(
             "the recovered journal matches no prefix of {acknowledged}..={submitted} calls: \
              {differences:#?}"

@@ -136,7 +136,8 @@ impl<S: System> Run<'_, S> {
         count: usize,
         readers: usize,
     ) -> Result<Vec<(Conversation, S::Sender)>> {
-        let (system, first) = (self.system, self.next_user);
+        let system = self.system;
+        let first = self.next_user;
         self.next_user += count * (readers + 1);
         let opened = (first..self.next_user).step_by(readers + 1).map(|sender| async move {
             let conversation = Conversation { sender, readers };
@@ -157,9 +158,11 @@ impl<S: System> Run<'_, S> {
     /// newest page back. No reader is connected.
     async fn closed_loop(&mut self, clients: usize, servers: &Servers) -> Result<Sends> {
         let mut opened = self.open(clients, 1).await?;
-        let (cpu_before, started) = (servers.cpu_time(), Instant::now());
+        let cpu_before = servers.cpu_time();
+        let started = Instant::now();
         let clients = opened.iter_mut().map(async |(_, sender)| {
-            let (mut history, mut latencies) = (History::default(), Vec::new());
+            let mut history = History::default();
+            let mut latencies = Vec::new();
             while started.elapsed() < self.duration {
                 let sent = Instant::now();
                 history.send(sender, text::generate(self.bytes, sent)).await?;
@@ -186,7 +189,8 @@ impl<S: System> Run<'_, S> {
     async fn paced_delivery(&mut self, rate: u32) -> Result<Vec<f64>> {
         let mut opened = self.open(PACED_PAIRS as usize, 1).await?;
         let mut readers = self.subscribe(&opened).await?;
-        let (started, gap) = (Instant::now(), Duration::from_secs(1) / rate);
+        let started = Instant::now();
+        let gap = Duration::from_secs(1) / rate;
         let each = self.duration.as_secs() as u32 * rate / PACED_PAIRS;
         let senders = opened.iter_mut().zip(0..).map(async |((_, sender), pair)| {
             let mut history = History::default();
@@ -218,7 +222,8 @@ impl<S: System> Run<'_, S> {
     async fn fan_out(&mut self) -> Result<f64> {
         let mut opened = self.open(1, GROUP_READERS).await?;
         let mut readers = self.subscribe(&opened).await?;
-        let (started, mut deliveries) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut deliveries = 0;
         while started.elapsed() < self.duration {
             let text = text::generate(self.bytes, Instant::now());
             let received = try_join_all(readers.iter_mut().map(receive));

@@ -32,7 +32,9 @@ impl Cluster {
         let text = |field: &str| {
             init[field].as_str().map(str::to_owned).ok_or(format!("synod init printed no {field}"))
         };
-        let (address, ca, secret) = (first.client.to_string(), text("ca")?, text("claim")?);
+        let address = first.client.to_string();
+        let ca = text("ca")?;
+        let secret = text("claim")?;
         let mut cluster = Cluster {
             home: home.clone(),
             nodes: Vec::new(),

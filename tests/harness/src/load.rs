@@ -126,7 +126,8 @@ impl BackgroundLoad {
         pace: Pace,
     ) -> Result<Self, RestError> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let (runtime, state) = (runtime.expect("a runtime"), Arc::<Mutex<LoadState>>::default());
+        let runtime = runtime.expect("a runtime");
+        let state = Arc::<Mutex<LoadState>>::default();
         for name in pairs.iter().flatten().collect::<BTreeSet<_>>() {
             runtime.block_on(register(config, name, PASSWORD))?;
         }
@@ -191,12 +192,15 @@ struct Sender {
 
 impl Sender {
     async fn run(mut self, mut config: Config, pace: Pace, pairs: usize) -> SentMessages {
-        let (mut due, mut interval, mut width) = (Instant::now(), None, 0);
+        let mut due = Instant::now();
+        let mut interval = None;
+        let mut width = 0;
         if let Pace::OpenLoop { rate, bytes } = pace {
             let first_node = self.pair % config.nodes.len();
             config.nodes.rotate_left(first_node);
             due += Duration::from_secs_f64(self.pair as f64 / rate);
-            (interval, width) = (Some(Duration::from_secs_f64(pairs as f64 / rate)), bytes);
+            interval = Some(Duration::from_secs_f64(pairs as f64 / rate));
+            width = bytes;
         }
         let connected = Client::connect(config, self.sent.sender.clone());
         let (client, mut inbox) = connected.expect("a valid config");
@@ -303,7 +307,8 @@ pub async fn compare_history(
     nodes: &[SocketAddr],
     ca: &[u8],
 ) -> Result<(usize, Vec<String>), String> {
-    let (mut count, mut differences) = (0, Vec::new());
+    let mut count = 0;
+    let mut differences = Vec::new();
     for node in nodes {
         let config = Config { discover_nodes: false, ..Config::new(vec![*node], ca.to_vec()) };
         for sent in sent {

@@ -9,8 +9,10 @@ const CIPHERSUITE: [u8; 2] = [0, 1];
 /// Builds a well-formed handshake that ends `epoch` in the first MLS group of `conversation`.
 /// `label` replaces every signature and ciphertext.
 pub fn handshake(conversation: ConversationId, epoch: u64, change: u64, label: &[u8]) -> Handshake {
-    let (group_id, label) = (vector(conversation.as_bytes()), vector(label));
-    let (empty, first_leaf) = ([0], [0; 4]);
+    let group_id = vector(conversation.as_bytes());
+    let label = vector(label);
+    let empty = [0];
+    let first_leaf = [0; 4];
     // FramedContent from a member with a Commit without proposals or path; then the signature, the
     // confirmation tag and the membership tag.
     let content = [&group_id[..], &epoch.to_be_bytes(), &[1], &first_leaf, &empty, &[3, 0, 0]];

@@ -59,7 +59,8 @@ impl TestNode {
     pub fn new(home: &Home, number: usize, addresses: [SocketAddr; 3], config: &str) -> TestNode {
         let dir = home.path.join(format!("site-{number}"));
         fs::create_dir_all(&dir).expect("a directory");
-        let ([client, peer, operations], config_file) = (addresses, dir.join("node.toml"));
+        let [client, peer, operations] = addresses;
+        let config_file = dir.join("node.toml");
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
              operations = \"{operations}\"\n{config}"

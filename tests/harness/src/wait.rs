@@ -32,7 +32,8 @@ impl Polling {
         what: &str,
         mut condition: impl FnMut() -> Result<bool, String>,
     ) -> Result<(), String> {
-        let (started, mut error) = (Instant::now(), String::new());
+        let started = Instant::now();
+        let mut error = String::new();
         loop {
             match condition() {
                 Ok(true) => return Ok(()),

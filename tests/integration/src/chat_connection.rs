@@ -55,9 +55,12 @@ impl ChatConnection {
                 }
             }
         });
-        let (connection_id, resume_token) = (String::new(), String::new());
+        let connection_id = String::new();
+        let resume_token = String::new();
         let user = user.to_owned();
-        let (sink, close_code, reset) = (Box::pin(sink), None, false);
+        let sink = Box::pin(sink);
+        let close_code = None;
+        let reset = false;
         Self {
             sink,
             events: incoming,
@@ -194,7 +197,8 @@ impl ChatConnection {
     /// # Panics
     /// If the connection is closed.
     pub async fn confirm(&mut self, message: &Value, receipt_field: &str) {
-        let (conversation, sequence) = (&message["conversationId"], &message["sequence"]);
+        let conversation = &message["conversationId"];
+        let sequence = &message["sequence"];
         self.send_item(
             json!({ "conversationId": conversation, "sequence": sequence, receipt_field: true }),
         )

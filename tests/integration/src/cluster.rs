@@ -383,7 +383,8 @@ impl Cluster {
         assert_eq!(status, 201, "opening the claim failed: {response}");
         let token = format!("{name:x>48}");
         let claim = serde_json::json!({ "secret": secret, "name": name, "token": token });
-        let (address, path) = (self.plain_address(1), "/v1/cluster/claim");
+        let address = self.plain_address(1);
+        let path = "/v1/cluster/claim";
         let (status, response, _) =
             http::json_until_available(address, "POST", path, None, Some(&claim)).await;
         assert_eq!(status, 201, "redeeming the claim failed: {response}");

@@ -133,7 +133,8 @@ async fn new_session_has_all_fields_and_is_valid_on_every_node() {
             post(&cluster, node, "/v1/sessions", &credentials("complete", PASSWORD)).await;
         assert_eq!(response.status, 201);
         let session = response.json();
-        let (device, expires) = (&session["deviceId"], &session["expiresAt"]);
+        let device = &session["deviceId"];
+        let expires = &session["expiresAt"];
         assert_eq!(session["userId"], "complete");
         let device = device.as_str().expect("a device id");
         assert_ne!(device, "0000000000000000", "device id 0 is reserved");

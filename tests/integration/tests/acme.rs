@@ -84,7 +84,8 @@ async fn wait_for<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
-    let (directory, roots) = (free(), free());
+    let directory = free();
+    let roots = free();
     let extra_config = format!(
         "[acme]\nnames = [\"{HOST_NAME}\"]\ndirectory = \"https://{HOST_NAME}:{}/dir\"\n\
          contact = \"operator@example.org\"\nca_file = \"../directory.pem\"\n",

@@ -189,8 +189,8 @@ async fn tokens_stay_valid_after_key_rotation_until_old_keys_are_retired() {
         keys.map(|key| key["key"].as_str().expect("a key id").to_owned()).collect()
     };
     let refresh = async |client: &ExternalClient| {
-        let (node, refresh_body) =
-            (cluster.plain_address(1), json!({ "refreshToken": client.refresh }));
+        let node = cluster.plain_address(1);
+        let refresh_body = json!({ "refreshToken": client.refresh });
         let path = "/v1/sessions/refresh";
         let (status, session) = http::json(node, "POST", path, None, Some(&refresh_body)).await;
         assert_eq!(status, 200, "{session}");
@@ -247,7 +247,8 @@ async fn tokens_stay_valid_after_key_rotation_until_old_keys_are_retired() {
 
 /// Returns the certificate that a node currently presents to clients.
 async fn served_certificate(cluster: &Cluster, node: u64) -> CertificateDer<'static> {
-    let (address, ca) = (cluster.client_address(node), cluster.ca_pem());
+    let address = cluster.client_address(node);
+    let ca = cluster.ca_pem();
     let stream =
         tls::connect(address, &ca, "http/1.1", None).await.expect("the certificate is trusted");
     let chain = stream.get_ref().1.peer_certificates().expect("the server presents a certificate");

@@ -50,10 +50,11 @@ fn refusal(status: u16, code: &str) -> (u16, String) {
 
 /// Sets the storage quota through node 1, and waits until every node has it.
 async fn set_quota(cluster: &Cluster, bytes: u64) {
-    let (operator, body) =
-        (cluster.create_operator("ops").await, json!({ "storage_quota_bytes": bytes }));
+    let operator = cluster.create_operator("ops").await;
+    let body = json!({ "storage_quota_bytes": bytes });
     let call = async |node, method, body| {
-        let (address, path) = (cluster.plain_address(node), "/v1/cluster/settings");
+        let address = cluster.plain_address(node);
+        let path = "/v1/cluster/settings";
         tests::http::json(address, method, path, Some(&operator), body).await.1
     };
     call(1, "PATCH", Some(&body)).await;

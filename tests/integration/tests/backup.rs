@@ -89,7 +89,8 @@ async fn restore(
     cluster: &Cluster,
     node: u64,
 ) -> Result<backup::RestoreResult, Error> {
-    let (source, config) = (source.clone(), cluster.config(node));
+    let source = source.clone();
+    let config = cluster.config(node);
     let restored = tokio::task::spawn_blocking(move || backup::restore(&source, &config, None));
     restored.await.expect("no panic")
 }
@@ -152,7 +153,8 @@ impl MessageSender {
 async fn register_senders(cluster: &Cluster) -> Vec<MessageSender> {
     let mut all = Vec::new();
     for n in 0..PAIRS {
-        let (one, other) = (format!("one-{n}"), format!("other-{n}"));
+        let one = format!("one-{n}");
+        let other = format!("other-{n}");
         all.push(MessageSender::register(cluster, 1 + n as u64 % 3, &one, &other).await);
         all.push(MessageSender::register(cluster, 1 + (n + 1) as u64 % 3, &other, &one).await);
     }
@@ -208,7 +210,8 @@ async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
     owner.request_ok("POST", "/v1/groups", Some(&group)).await;
     let mut chat = owner.open_chat().await;
     let mut item = chat.group_message("crew", "g1", "hello");
-    (item["attachment"], item["attachmentURI"]) = (json!(true), json!(uri));
+    item["attachment"] = json!(true);
+    item["attachmentURI"] = json!(uri);
     chat.send_ok(item).await;
 
     // The workload continues during the backup. A disconnected client would fail the test.
@@ -293,7 +296,8 @@ async fn assert_cluster_is_usable(new: &Cluster, nodes: u64, file: &[u8], uri: &
 /// conversation list.
 async fn assert_conversation_lists_complete(new: &Cluster, groups_created: u64) {
     let node = new.plain_address(1);
-    let (mut groups, mut accounts) = (0, 0);
+    let mut groups = 0;
+    let mut accounts = 0;
     for number in 0..groups_created {
         let name = |role: &str| format!("late-{role}-{number}");
         let login =
@@ -413,7 +417,8 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
     ExternalClient::register(node, "carl").await;
     let uri = anna.upload("text/plain", b"a file").await;
     let mut item = chat.message("carl", "m2", "before the moment");
-    (item["attachment"], item["attachmentURI"]) = (json!(true), json!(uri));
+    item["attachment"] = json!(true);
+    item["attachmentURI"] = json!(uri);
     let last = chat.send_ok(item).await;
     let moment_ms = moment_between_writes().await;
     let path = format!("/v1/messages/{}", last["canonicalId"].as_str().expect("a canonical id"));
@@ -424,7 +429,8 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
 
     let newest = backup_source(&old, 1);
     let moment = RestoreSource { to_ms: Some(moment_ms), ..newest.clone() };
-    let (then, now) = (vec!["before the moment"], vec!["", "after the moment"]);
+    let then = vec!["before the moment"];
+    let now = vec!["", "after the moment"];
     for (source, name, expected_texts) in [(&moment, "then", then), (&newest, "now", now)] {
         let mut new = start_from_backup(source, name, 1).await;
         let anna = ExternalClient::log_in(new.plain_address(1), "anna", "new").await;
@@ -458,7 +464,8 @@ async fn moment_between_writes() -> u64 {
 
 /// Splits a shard in half through node 1, and waits until the new shard has a leader.
 async fn split_shard(cluster: &Cluster, operator: &str, shard: u32) {
-    let (node, path) = (cluster.plain_address(1), format!("/v1/cluster/shards/{shard}/split"));
+    let node = cluster.plain_address(1);
+    let path = format!("/v1/cluster/shards/{shard}/split");
     let request = async |method, path: &str, body: Option<Value>| {
         http::json(node, method, path, Some(operator), body.as_ref()).await
     };
@@ -485,7 +492,8 @@ async fn point_in_time_restore_works_before_between_and_after_shard_splits() {
     let operator = old.create_operator("ada").await;
     let mut senders = Vec::new();
     for n in 0..PAIRS {
-        let (one, other) = (format!("one-{n}"), format!("other-{n}"));
+        let one = format!("one-{n}");
+        let other = format!("other-{n}");
         ExternalClient::register(old.plain_address(1), &other).await;
         senders.push(MessageSender::register(&old, 1, &one, &other).await);
     }

@@ -57,7 +57,8 @@ async fn edit_keeps_the_seq_and_every_node_serves_the_new_text() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "edit-anna").await;
     let ben = cluster.create_user(2, "edit-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let first = anna_chat.send_text_ok("edit-ben", "m1", "helo").await;
     anna_chat.send_text_ok("edit-ben", "m2", "second").await;
     assert_eq!(ben_chat.next_messages(2).await.len(), 2);
@@ -106,7 +107,8 @@ async fn deleted_text_is_erased_from_every_response_including_the_trail() {
     let ben = cluster.create_user(2, "del-ben").await;
     let cara = cluster.create_user(3, "del-cara").await;
     create_group(&anna, "del-group", &["del-ben", "del-cara"], "all").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let item = ben_chat.group_message("del-group", "m1", "the secret");
     let secret = ben_chat.send_ok(item).await;
     let undeleted = send_to_group(&mut ben_chat, "del-group", "kept").await;
@@ -396,7 +398,8 @@ async fn replies_are_validated_and_mentions_are_limited_to_members() {
     let ben = cluster.create_user(2, "ref-ben").await;
     cluster.create_user(3, "ref-cara").await;
     create_group(&anna, "ref-group", &["ref-ben"], "since_join").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let first = send_to_group(&mut anna_chat, "ref-group", "who comes?").await;
     let reply = |chat: &ChatConnection, id: &str, to: Value| {
         let mut item = chat.group_message("ref-group", id, "me");
@@ -491,7 +494,8 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "hid-anna").await;
     let ben = cluster.create_user(2, "hid-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let on = json!({ "hideRead": true, "hidePresence": false });
     let settings = "/v1/users/me/settings";
     assert_eq!(
@@ -550,7 +554,8 @@ async fn typing_indicators_reach_members_on_any_node_and_expire() {
     let ben = cluster.create_user(2, "typ-ben").await;
     let cara = cluster.create_user(3, "typ-cara").await;
     let created = create_group(&anna, "typ-group", &["typ-ben"], "all").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let mut cara_chat = cara.open_chat().await;
     // Receiving a message proves that ben's session has started.
     send_to_group(&mut anna_chat, "typ-group", "hello").await;

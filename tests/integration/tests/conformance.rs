@@ -38,7 +38,8 @@ async fn a_message_has_the_eleven_fields_of_the_specification() {
     let ben = ExternalClient::register(nodes.plain_address(2), "field-ben").await;
     let group = json!({ "groupId": "field-crew", "members": ["field-ben"] });
     anna.request_ok("POST", "/v1/groups", Some(&group)).await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let direct = ("receiverId", "field-ben", "field-anna");
     for (recipient_field, recipient, history_name) in
         [direct, ("groupId", "field-crew", "field-crew")]
@@ -124,7 +125,8 @@ async fn every_endpoint_of_the_specification_is_served_over_http_2() {
     let nodes = shared_nodes().await.read_owned().await;
     let anna = ExternalClient::register(nodes.plain_address(1), "two-anna").await;
     let ben = ExternalClient::register(nodes.plain_address(2), "two-ben").await;
-    let (address, ca_pem) = (nodes.cluster().client_address(3), nodes.cluster().ca_pem());
+    let address = nodes.cluster().client_address(3);
+    let ca_pem = nodes.cluster().ca_pem();
     let file = anna.request_http_2(address, &ca_pem, ("POST", "/asset"), b"a file").await;
     assert_eq!(file.status, 201, "{}", file.json());
     let file = file.json();

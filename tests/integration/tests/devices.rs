@@ -55,9 +55,10 @@ async fn wait_until_delivered(client: &ExternalClient, message: &Value) {
 async fn undelivered_messages_come_before_live_ones_exactly_once() {
     let cluster = SharedCluster::acquire().await;
     let ben = cluster.create_user(1, "cu-ben").await;
-    let (anna, cara) =
-        (cluster.create_user(2, "cu-anna").await, cluster.create_user(3, "cu-cara").await);
-    let (mut anna_chat, mut cara_chat) = (anna.open_chat().await, cara.open_chat().await);
+    let anna = cluster.create_user(2, "cu-anna").await;
+    let cara = cluster.create_user(3, "cu-cara").await;
+    let mut anna_chat = anna.open_chat().await;
+    let mut cara_chat = cara.open_chat().await;
     send_numbered(&mut anna_chat, "cu-ben", "a", 1, 150).await;
     send_numbered(&mut cara_chat, "cu-ben", "c", 1, 20).await;
     // Nothing is confirmed, so the second connection, at another node, gets the same messages
@@ -178,7 +179,8 @@ async fn login_without_other_sessions_receives_all_undelivered_messages() {
     let cluster = SharedCluster::acquire().await;
     let ben = cluster.create_user(1, "anew-ben").await;
     let anna = cluster.create_user(2, "anew-anna").await;
-    let (mut anna_chat, mut chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut chat = ben.open_chat().await;
     send_numbered(&mut anna_chat, "anew-ben", "a", 1, 5).await;
     let received = chat.next_messages(5).await;
     chat.confirm(&received[2], "delivered").await;
@@ -233,7 +235,8 @@ async fn a_senders_other_devices_receive_like_any_recipient() {
     cluster.create_user(2, "dup-ben").await;
     let second = anna.new_device("second").await.via(cluster.plain_address(2));
     let offline = anna.new_device("away").await.via(cluster.plain_address(3));
-    let (mut first, mut other) = (anna.open_chat().await, second.open_chat().await);
+    let mut first = anna.open_chat().await;
+    let mut other = second.open_chat().await;
     send_numbered(&mut first, "dup-ben", "a", 1, 3).await;
     let received = other.next_messages(3).await;
     assert_eq!(texts_and_seqs(&received), numbered("a", 1, 3));
@@ -258,7 +261,8 @@ async fn read_cursor_is_shared_by_all_devices_of_a_user() {
     let anna = cluster.create_user(1, "agr-anna").await;
     let laptop = cluster.create_user(2, "agr-ben").await;
     let phone = laptop.new_device("phone").await.via(cluster.plain_address(3));
-    let (mut laptop_chat, mut phone_chat) = (laptop.open_chat().await, phone.open_chat().await);
+    let mut laptop_chat = laptop.open_chat().await;
+    let mut phone_chat = phone.open_chat().await;
     send_numbered(&mut anna.open_chat().await, "agr-ben", "a", 1, 3).await;
     let second = laptop_chat.next_messages(3).await.remove(1);
     phone_chat.next_messages(3).await;

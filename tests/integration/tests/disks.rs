@@ -101,7 +101,8 @@ async fn one_full_disk_does_not_stop_the_cluster_and_its_node_catches_up() {
     cluster.start_all().await;
     let anna = ExternalClient::register(cluster.plain_address(2), "anna").await;
     ExternalClient::register(cluster.plain_address(3), "ben").await;
-    let (mut chat, via_full_node) = (anna.open_chat().await, anna.via(cluster.plain_address(1)));
+    let mut chat = anna.open_chat().await;
+    let via_full_node = anna.via(cluster.plain_address(1));
     let mut full_node_chat = via_full_node.open_chat().await;
     let mut stored_count = 0;
     wait_for(&mut chat, &mut stored_count, true).await;

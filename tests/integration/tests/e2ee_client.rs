@@ -172,8 +172,8 @@ async fn all_devices_of_two_users_decrypt_and_nodes_store_no_plaintext() {
     wait_for_key_packages(&anna, 2).await;
     wait_for_key_packages(&ben, 2).await;
 
-    let (to_anna, to_ben) =
-        (Recipient::User(user_id("enc-anna")), Recipient::User(user_id("enc-ben")));
+    let to_anna = Recipient::User(user_id("enc-anna"));
+    let to_ben = Recipient::User(user_id("enc-ben"));
     with_timeout(devices[0].client.encrypt(to_ben.clone())).await.expect("encrypted");
     devices[0].send_text(to_ben.clone(), "meet me at the old mill").await;
     for device in &mut devices[1..] {
@@ -289,8 +289,9 @@ async fn invited_device_joins_the_mls_group_itself_and_reads_later_messages() {
     let open = |first: usize, account: &ExternalClient| {
         E2eeDevice::open(&nodes, first, account, &dir.path().join(format!("{}.db", account.user)))
     };
-    let (mut anna_device, _ben_device, mut cara_device) =
-        (open(0, &anna), open(1, &ben), open(2, &cara));
+    let mut anna_device = open(0, &anna);
+    let _ben_device = open(1, &ben);
+    let mut cara_device = open(2, &cara);
     wait_for_key_packages(&ben, 1).await;
     let club = GroupId::parse("link-club").expect("valid");
     let created =
@@ -409,7 +410,8 @@ async fn killed_device_sends_and_receives_encrypted_messages_once_in_order() {
     let file = dir.path().join("anna.json");
     std::fs::write(&file, config.to_string()).expect("the directory is writable");
     let file = file.to_str().expect("the path is UTF-8");
-    let (mut enqueued, mut last_seq) = (Vec::new(), 0);
+    let mut enqueued = Vec::new();
+    let mut last_seq = 0;
     for round in 0..KILL_ROUNDS {
         let name = format!("r{round:02}");
         let mut device = Process::start(&["send", file, &name]);
@@ -474,7 +476,8 @@ async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
     let open = |account: &ExternalClient, name: &str| {
         E2eeDevice::open(&nodes, 0, account, &dir.path().join(name))
     };
-    let (phone, mut ben_device) = (open(&anna, "phone.db"), open(&ben, "ben.db"));
+    let phone = open(&anna, "phone.db");
+    let mut ben_device = open(&ben, "ben.db");
     wait_for_key_packages(&ben, 1).await;
     let to = Recipient::User(user_id("keep-ben"));
     with_timeout(phone.client.encrypt(to.clone())).await.expect("encrypted");
@@ -531,7 +534,8 @@ async fn new_device_is_announced_pauses_sending_and_does_not_read_what_it_cannot
     let mut anna_device = open(&anna, "anna.db");
     let ben_device = open(&ben, "ben.db");
     wait_for_key_packages(&ben, 1).await;
-    let (client, ben_id) = (anna_device.client.clone(), user_id("pause-ben"));
+    let client = anna_device.client.clone();
+    let ben_id = user_id("pause-ben");
     let to = Recipient::User(ben_id.clone());
     with_timeout(client.encrypt(to.clone())).await.expect("encrypted");
     let early = client.send(to.clone(), "before the tablet").await.expect("sent");

@@ -46,7 +46,9 @@ impl BinaryClient {
         id: &str,
         body: MessageBody,
     ) -> Result<u64, frames::Problem> {
-        let (to, message_id, body) = (Some(to), id.to_owned(), Some(body));
+        let to = Some(to);
+        let message_id = id.to_owned();
+        let body = Some(body);
         let send = frames::Send { tag: 1, to, order: 0, predecessor: None, message_id, body };
         let frame = ClientFrame { frame: Some(client_frame::Frame::Send(send)) };
         loop {
@@ -279,7 +281,8 @@ async fn unreadable_messages_are_never_reported_as_read_and_silent_ones_are_not_
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "unr-anna").await;
     let ben = cluster.create_user(2, "unr-ben").await;
-    let (conversation, cid) = (create_group(&anna, "unr", &["unr-ben"]).await, group_id("unr"));
+    let conversation = create_group(&anna, "unr", &["unr-ben"]).await;
+    let cid = group_id("unr");
     let mut anna_conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
     let mut ben_conn = BinaryClient::connect(cluster.plain_address(2), &ben).await;
     let mut reaction = ciphertext_body(1, "reaction");
@@ -522,8 +525,8 @@ async fn encrypted_conversation_refuses_plaintext_and_is_not_searched() {
     let anna = cluster.create_user(1, "pln-anna").await;
     let ben = cluster.create_user(2, "pln-ben").await;
     let cid = direct_id("pln-anna", "pln-ben");
-    let (mut json_chat, mut anna_conn) =
-        (anna.open_chat().await, BinaryClient::connect(cluster.plain_address(3), &anna).await);
+    let mut json_chat = anna.open_chat().await;
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(3), &anna).await;
     let mut ben_conn = ben.open_chat().await;
     let first = json_chat.send_text_ok("pln-ben", "m1", "in the open").await;
     assert_eq!(ben_conn.next_messages(1).await[0]["messageText"], "in the open");

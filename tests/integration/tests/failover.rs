@@ -85,7 +85,8 @@ impl RetryingSender {
 async fn register_senders(cluster: &Cluster) -> Vec<RetryingSender> {
     let mut all = Vec::new();
     for n in 0..CONVERSATIONS {
-        let (one, other) = (format!("one-{n}"), format!("other-{n}"));
+        let one = format!("one-{n}");
+        let other = format!("other-{n}");
         all.push(RetryingSender::register(cluster, &one, &other).await);
         all.push(RetryingSender::register(cluster, &other, &one).await);
     }
@@ -286,8 +287,8 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
                 writers.iter_mut().map(|(sender, chat)| assert_message_refused(sender, chat));
             let requests = senders.iter().take(REST_CLIENTS);
             let requests = requests.map(|sender| assert_requests_refused(&cluster, node, sender));
-            let (sends, requests) =
-                (futures::future::join_all(sends), futures::future::join_all(requests));
+            let sends = futures::future::join_all(sends);
+            let requests = futures::future::join_all(requests);
             let mut is_open = tokio::join!(sends, requests).0.into_iter();
             writers.retain(|_| is_open.next() == Some(true));
         }
@@ -310,7 +311,8 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
             while next < first + missed {
                 let Some(frame) = chat.try_next_frame().await else {
                     validate_session_at(&cluster, node, device).await;
-                    (*chat, next) = (device.open_chat().await, first);
+                    *chat = device.open_chat().await;
+                    next = first;
                     continue;
                 };
                 for message in
@@ -350,7 +352,8 @@ async fn check_full_restart(engine: &'static str) {
     let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
     let ben = ExternalClient::register(cluster.plain_address(2), "ben").await;
     let logged_out = ben.new_device("gone").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let group = json!({ "groupId": "crew", "name": "Crew", "members": ["ben"], "history": "all" });
     let created = anna.request_ok("POST", "/v1/groups", Some(&group)).await;
     let item = anna_chat.group_message("crew", "g1", "hello all");
@@ -379,8 +382,8 @@ async fn check_full_restart(engine: &'static str) {
     cluster.stop_all().await;
     cluster.start_all().await;
     for node in 1..=3 {
-        let (anna, ben) =
-            (anna.via(cluster.plain_address(node)), ben.via(cluster.plain_address(node)));
+        let anna = anna.via(cluster.plain_address(node));
+        let ben = ben.via(cluster.plain_address(node));
         assert_eq!(
             (anna.history("ben").await, anna.history("crew").await),
             before,

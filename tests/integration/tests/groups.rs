@@ -101,7 +101,8 @@ async fn new_conversation_is_on_every_members_list_once_acknowledged() {
     let anna = cluster.create_user(1, "list-anna").await;
     let mut anna_chat = anna.open_chat().await;
     for n in 1..=6u64 {
-        let (ben, cara) = (format!("list-ben-{n}"), format!("list-cara-{n}"));
+        let ben = format!("list-ben-{n}");
+        let cara = format!("list-cara-{n}");
         let node = cluster.plain_address(n % 3 + 1);
         let ben_client = cluster.create_user(1, &ben).await.via(node);
         let cara_client = cluster.create_user(1, &cara).await.via(node);
@@ -253,8 +254,9 @@ async fn removed_member_is_refused_and_receives_no_more_messages() {
     let cara = cluster.create_user(3, "rem-cara").await;
     for (group, history) in [("rem-since", None), ("rem-all", Some("all"))] {
         create_group(&anna, group, &["rem-ben", "rem-cara"], history).await;
-        let (mut anna_chat, mut ben_chat, mut cara_chat) =
-            (anna.open_chat().await, ben.open_chat().await, cara.open_chat().await);
+        let mut anna_chat = anna.open_chat().await;
+        let mut ben_chat = ben.open_chat().await;
+        let mut cara_chat = cara.open_chat().await;
         let stored = send_to_group(&mut anna_chat, group, "with ben").await;
         ben_chat.wait_for_item(|item| item["canonicalId"] == stored["canonicalId"]).await;
         assert_eq!(remove_member(&anna, group, "rem-ben").await.0, 204);
@@ -303,7 +305,8 @@ async fn rejoined_member_sees_only_messages_since_rejoining() {
     let anna = cluster.create_user(1, "back-anna").await;
     let ben = cluster.create_user(2, "back-ben").await;
     create_group(&anna, "back-group", &["back-ben"], None).await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     send_to_group(&mut anna_chat, "back-group", "one").await;
     assert_eq!(texts(&ben_chat.next_messages(1).await), ["one"]);
     assert_eq!(remove_member(&ben, "back-group", "back-ben").await.0, 204, "any member may leave");

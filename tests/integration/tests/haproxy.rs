@@ -47,7 +47,9 @@ impl Drop for HaProxy {
 impl HaProxy {
     /// Starts an example with only its addresses and paths replaced, and a statistics socket.
     fn start(example: &str, cluster: &Cluster) -> Self {
-        let (directory, address, statistics) = (cluster.node_dir(1), ports::free(), ports::free());
+        let directory = cluster.node_dir(1);
+        let address = ports::free();
+        let statistics = ports::free();
         let read =
             |name: &str| std::fs::read(directory.join(name)).expect("the node's file exists");
         let write = |name: &str, bytes: &[u8]| {
@@ -176,7 +178,8 @@ async fn check_example(example: &str, proxy_protocol: bool) {
     }
 
     let token = cluster.create_operator("ada").await;
-    let (address, path) = (cluster.plain_address(1), "/v1/cluster/nodes/2/state");
+    let address = cluster.plain_address(1);
+    let path = "/v1/cluster/nodes/2/state";
     for (state, health, status) in [("draining", "DOWN", 503), ("ready", "UP", 200)] {
         let body: Value = json!({ "state": state });
         let (code, response) = http::json(address, "POST", path, Some(&token), Some(&body)).await;

@@ -27,7 +27,8 @@ async fn forward_pagination_has_no_gaps_or_duplicates() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "fwd-anna").await;
     let ben = cluster.create_user(2, "fwd-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     exchange_messages((&anna, &mut anna_chat), (&ben, &mut ben_chat), 61).await;
     let full_page = anna.request_ok("GET", "/messages/fwd-ben?limit=100", None).await;
     assert_eq!(sequences(&full_page), (1..=61).collect::<Vec<_>>());
@@ -64,7 +65,8 @@ async fn forward_pagination_has_no_gaps_or_duplicates() {
     for (client, other, limit) in
         [(&anna, "fwd-ben", 1), (&ben, "fwd-anna", 7), (&anna, "fwd-ben", 61)]
     {
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut after = String::new();
         for (round, node) in [1, 2, 3].into_iter().cycle().enumerate() {
             assert!(round <= 61, "pagination terminates");
             let via_node = client.via(cluster.plain_address(node));
@@ -93,11 +95,13 @@ async fn backward_pagination_has_no_gaps_or_duplicates() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "bwd-anna").await;
     let ben = cluster.create_user(2, "bwd-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     exchange_messages((&anna, &mut anna_chat), (&ben, &mut ben_chat), 33).await;
     for (node, limit) in [(1, 10), (2, 3), (3, 33)] {
         let via_node = ben.via(cluster.plain_address(node));
-        let (mut all, mut before) = (vec![33], "m33".to_owned());
+        let mut all = vec![33];
+        let mut before = "m33".to_owned();
         loop {
             let page = via_node
                 .request_ok(
@@ -131,7 +135,8 @@ async fn invalid_cursors_and_limits_are_refused() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "mark-anna").await;
     let ben = cluster.create_user(2, "mark-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     anna_chat.send_text_ok("mark-ben", "same", "mine").await;
     let second = ben_chat.send_text_ok("mark-anna", "same", "mine too").await;
     anna_chat.send_text_ok("mark-ben", "odd/+= id?&", "mine again").await;
@@ -242,7 +247,8 @@ async fn pagination_has_no_gaps_during_concurrent_writes() {
         }
     };
     let reading = async {
-        let (mut count, mut after) = (0, String::new());
+        let mut count = 0;
+        let mut after = String::new();
         for node in [1, 2, 3].into_iter().cycle() {
             let via_node = ben.via(cluster.plain_address(node));
             let page = via_node

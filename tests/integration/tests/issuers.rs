@@ -224,7 +224,8 @@ async fn serve_keys(node_dir: &Path) -> (Arc<KeyServer>, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let server = Arc::new(KeyServer { seed: AtomicU8::new(1), requests: AtomicUsize::new(0) });
-    let (acceptor, state) = (tests::tls::acceptor(node_dir, &[]), Arc::clone(&server));
+    let acceptor = tests::tls::acceptor(node_dir, &[]);
+    let state = Arc::clone(&server);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(mut stream) = acceptor.accept(stream).await else { continue };

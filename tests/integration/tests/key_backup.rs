@@ -23,7 +23,8 @@ async fn key_backup_stores_pages_and_replaces_the_entries_of_one_user() {
     let cluster = SharedCluster::acquire().await;
     let ann = cluster.create_user(1, "key-backup-ann").await;
     let bob = cluster.create_user(2, "key-backup-bob").await;
-    let (old_key, new_key) = ("1".repeat(32), "2".repeat(32));
+    let old_key = "1".repeat(32);
+    let new_key = "2".repeat(32);
     assert_refused(&ann, ("GET", BACKUP), None, "not_found").await;
     let created = ann.request_ok("PUT", BACKUP, Some(&json!({ "keyId": old_key }))).await;
     assert_eq!((&created["keyId"], &created["entries"]), (&json!(old_key), &json!(0)));

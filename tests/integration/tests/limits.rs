@@ -26,7 +26,8 @@ async fn every_response_has_rate_limit_headers() {
     // The quota does not refill within a second. If the requests took longer, repeat them as a new
     // device.
     let responses = loop {
-        let (start, mut responses) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut responses = Vec::new();
         for _ in 0..4 {
             responses.push(client.request("GET", "/v1/conversations", None).await);
         }

@@ -156,7 +156,8 @@ async fn ack_echoes_the_ids_and_the_recipient_gets_all_fields() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "ent-anna").await;
     let ben = cluster.create_user(2, "ent-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     assert_ne!(anna_chat.connection_id(), ben_chat.connection_id());
     let item = json!({
         "senderId": "ent-anna", "receiverId": "ent-ben", "messageId": "8c1e/+=", "timestamp": "9:47PM 12-1-2023",
@@ -214,7 +215,8 @@ async fn each_message_in_a_frame_gets_its_own_response() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(3, "many-anna").await;
     let ben = cluster.create_user(2, "many-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let mut frame: Vec<Value> = (1..=20)
         .map(|n| anna_chat.message("many-ben", &format!("m{n}"), &format!("text {n}")))
         .collect();

@@ -33,7 +33,8 @@ async fn metrics_are_described_bounded_and_free_of_user_names() {
         let node = n as u64 % 3 + 1;
         users.push(ExternalClient::register(cluster.plain_address(node), name).await);
     }
-    let (mut sender, mut receiver) = (users[0].open_chat().await, users[1].open_chat().await);
+    let mut sender = users[0].open_chat().await;
+    let mut receiver = users[1].open_chat().await;
     for n in 0..MESSAGES {
         sender.send_text_ok(&names[1], &format!("m{n}"), "hello").await;
     }

@@ -29,7 +29,8 @@ impl Drop for S3Server {
 async fn start_s3_server(address: SocketAddr) -> S3Server {
     let program = std::env::var("SYNOD_S3_SERVER").expect("`cargo xtask s3` sets SYNOD_S3_SERVER");
     let mut command = Command::new(program);
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     command.args(["-H", &host, "-p", &port]).stdout(Stdio::null()).stderr(Stdio::null());
     let server = S3Server(command.spawn().expect("the server starts"));
     let create_bucket = async || {
@@ -154,7 +155,8 @@ async fn a_backup_is_copied_into_the_bucket_and_can_be_verified_from_there() {
     assert_eq!(newest, copied);
 
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (fetched, scratch) = (dir.path().join("backups"), dir.path().join("scratch"));
+    let fetched = dir.path().join("backups");
+    let scratch = dir.path().join("scratch");
     std::fs::create_dir(&scratch).expect("writable");
     let url = "s3://bucket/safe/test/backups/n1";
     let settings = cluster.config(1).object_store;

@@ -246,6 +246,7 @@ fn check_history(scenario: &CrashScenario, history: &[Value]) {
         }
     }
     assert_eq!(next, incoming.len(), "every message was received");
-    let (count, runs) = (scenario.enqueued.len(), scenario.received.len());
+    let count = scenario.enqueued.len();
+    let runs = scenario.received.len();
     println!("{count} enqueued in {runs} runs, {} stored, {} received", own.len(), incoming.len());
 }

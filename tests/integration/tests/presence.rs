@@ -98,7 +98,8 @@ async fn stopping_a_node_takes_only_its_own_users_offline() {
     make_contacts(&ben, "los-anna").await;
     make_contacts(&cara, "los-anna").await;
     let mut anna_chat = anna.open_chat().await;
-    let (ben_chat, cara_chat) = (ben.open_chat().await, cara.open_chat().await);
+    let ben_chat = ben.open_chat().await;
+    let cara_chat = cara.open_chat().await;
     anna_chat.watch(&["los-ben", "los-cara"]).await;
     let mut online = Vec::new();
     while online.len() < 2 {

@@ -62,8 +62,10 @@ async fn users_are_found_by_name_on_every_node_once_the_setting_allows_it() {
     assert!(found_ids(&anna, "people-").await.is_empty());
 
     // No other test of the shared cluster depends on this setting.
-    let (operator, on) = (cluster.create_operator("people").await, json!({ "user_search": true }));
-    let (address, path) = (cluster.plain_address(1), "/v1/cluster/settings");
+    let operator = cluster.create_operator("people").await;
+    let on = json!({ "user_search": true });
+    let address = cluster.plain_address(1);
+    let path = "/v1/cluster/settings";
     let changed =
         http::json_until_available(address, "PATCH", path, Some(&operator), Some(&on)).await;
     assert_eq!(changed.0, 200, "{}", changed.1);

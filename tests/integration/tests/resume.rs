@@ -70,7 +70,8 @@ async fn resume_delivers_missed_status_updates_on_any_node() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "wht-anna").await;
     let ben = cluster.create_user(2, "wht-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let mut stored = Vec::new();
     for id in ["m1", "m2", "m3"] {
         stored.push(anna_chat.send_text_ok("wht-ben", id, id).await);
@@ -123,7 +124,8 @@ async fn client_without_a_token_learns_the_status_of_messages_far_behind_the_new
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "far-anna").await;
     let ben = cluster.create_user(2, "far-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     anna_chat.send_text_ok("far-ben", "read", "read").await;
     let read_up_to = ben_chat.send_text_ok("far-anna", "reply", "reply").await;
     anna_chat.send_text_ok("far-ben", "delivered", "delivered").await;

@@ -58,7 +58,8 @@ async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
     let ben = cluster.create_user(2, "ret-ben").await;
     let created = create_group(&anna, "ret-group", &["ret-ben"]).await;
     let conversation = created["conversationId"].as_str().expect("an id");
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let first = send_to_group(&mut anna_chat, "ret-group", "m1").await;
     let edit = json!({
         "changeId": "c1", "canonicalId": first["canonicalId"], "kind": "edit",

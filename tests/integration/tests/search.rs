@@ -110,7 +110,8 @@ async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages
     let eve = cluster.create_user(1, "leak-eve").await;
     let body = json!({ "groupId": "leak-group", "members": [], "history": "since_join" });
     let group = anna.request_ok("POST", "/v1/groups", Some(&body)).await;
-    let (mut anna_chat, mut eve_chat) = (anna.open_chat().await, eve.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut eve_chat = eve.open_chat().await;
     for number in 0..6 {
         let item = anna_chat.group_message("leak-group", &format!("h{number}"), "hidden 4711");
         anna_chat.send_ok(item).await;
@@ -161,7 +162,8 @@ async fn search_pagination_has_no_gaps_or_duplicates() {
         let to = if number % 2 == 0 { "page-ben" } else { "page-cara" };
         anna_chat.send_text_ok(to, &format!("m{number}"), &format!("quince {number}")).await;
     }
-    let (mut results, mut before) = (Vec::new(), String::new());
+    let mut results = Vec::new();
+    let mut before = String::new();
     loop {
         let path = format!("/v1/search?q=quince&limit=4{before}");
         let page = anna.request_ok("GET", &path, None).await;

@@ -116,7 +116,8 @@ async fn confirmation_yields_one_update_for_each_message_it_covers() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "cov-anna").await;
     let ben = cluster.create_user(2, "cov-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let mut last = Value::Null;
     for frame in 0..FRAMES {
         let id = |n: u64| format!("m{}", frame * MESSAGES_PER_FRAME + n);
@@ -148,7 +149,8 @@ async fn status_reported_by_one_node_is_visible_on_every_node() {
     let cluster = SharedCluster::acquire().await;
     let anna = cluster.create_user(1, "mono-anna").await;
     let ben = cluster.create_user(2, "mono-ben").await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let mut other_node_chats = [
         anna.via(cluster.plain_address(2)).open_chat().await,
         anna.via(cluster.plain_address(3)).open_chat().await,
@@ -328,7 +330,8 @@ async fn status_completes_when_the_last_unconfirmed_member_leaves() {
     let cara = cluster.create_user(3, "lv-cara").await;
     let group = json!({ "groupId": "lv-crew", "members": ["lv-ben", "lv-cara"] });
     anna.request_ok("POST", "/v1/groups", Some(&group)).await;
-    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    let mut anna_chat = anna.open_chat().await;
+    let mut ben_chat = ben.open_chat().await;
     let item = anna_chat.group_message("lv-crew", "m1", "to both");
     anna_chat.send_ok(item).await;
     let received = ben_chat.next_messages(1).await.remove(0);
@@ -502,7 +505,8 @@ async fn hung_client_goes_offline_in_six_seconds_but_idle_one_stays_online() {
     let quiet = cluster.create_user(3, "hang-quiet").await;
     make_contacts(&ben, "hang-anna").await;
     make_contacts(&quiet, "hang-anna").await;
-    let (mut hung_chat, mut quiet_chat) = (ben.open_chat().await, quiet.open_chat().await);
+    let mut hung_chat = ben.open_chat().await;
+    let mut quiet_chat = quiet.open_chat().await;
     with_timeout(wait_for_presence(&cluster, &anna, "hang-ben", true)).await;
     hung_chat.freeze();
     let offline = wait_for_presence(&cluster, &anna, "hang-ben", false);

@@ -48,7 +48,9 @@ async fn every_node_adds_its_spans_to_one_trace_per_message() {
     let mut anna_chat = anna.open_chat().await;
     let _ben_chat = ben.open_chat().await;
     anna_chat.send_text_ok("ben", "m1", "hello").await;
-    let (mut nodes, mut traces, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut nodes = BTreeSet::new();
+    let mut traces = BTreeSet::new();
+    let mut names = BTreeSet::new();
     with_timeout(async {
         while nodes.len() < 3 || !names.contains("deliver") {
             let (mut stream, _) = listener.accept().await.expect("a node connects");

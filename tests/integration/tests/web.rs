@@ -58,7 +58,8 @@ async fn webtransport_and_websocket_clients_see_one_order_across_a_node_kill() {
     let mut nodes = ProcessCluster::start().await;
     let anna = ExternalClient::register(nodes.plain_address(2), "anna").await;
     let ben = ExternalClient::register(nodes.plain_address(3), "ben").await;
-    let (addresses, ca_pem) = (nodes.cluster().client_addresses(), nodes.cluster().ca_pem());
+    let addresses = nodes.cluster().client_addresses();
+    let ca_pem = nodes.cluster().ca_pem();
     // Both connect to the node that will be killed.
     let (anna_client, anna_inbox) =
         log_in_and_connect(addresses.clone(), &ca_pem, "anna", Transport::WebTransport).await;
@@ -113,7 +114,8 @@ async fn connect_and_freeze(
     account: &ExternalClient,
 ) -> std::sync::mpsc::Sender<()> {
     let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
-    let (address, token) = (cluster.client_address(node), account.token.clone());
+    let address = cluster.client_address(node);
+    let token = account.token.clone();
     let (ready, is_ready) = tokio::sync::oneshot::channel();
     let (release, released) = std::sync::mpsc::channel();
     tokio::task::spawn_blocking(move || {

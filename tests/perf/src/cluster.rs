@@ -235,7 +235,8 @@ fn start_webhook() -> Result<(String, Arc<AtomicU64>)> {
 
 fn accept_request(mut stream: &TcpStream) -> Result<()> {
     stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
-    let (mut reader, mut length) = (BufReader::new(stream), 0);
+    let mut reader = BufReader::new(stream);
+    let mut length = 0;
     for line in reader.by_ref().lines() {
         let line = line?.to_ascii_lowercase();
         if line.is_empty() {

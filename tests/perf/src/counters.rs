@@ -45,7 +45,8 @@ impl Counters {
         let mut total = Counters { device_bytes: device_bytes(dir), ..Counters::default() };
         for pid in pids {
             let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
-            let (stat, status) = (read("stat")?, read("status")?);
+            let stat = read("stat")?;
+            let status = read("status")?;
             let incomplete = || format!("/proc/{pid} is incomplete; the node may have exited");
             total.cpu_seconds += parse_thread(&stat, &status).ok_or_else(incomplete)?.cpu_seconds;
             let bytes = |name| field(&status, name).map(|kib| kib * 1024.0).ok_or_else(incomplete);
@@ -122,7 +123,8 @@ fn device_bytes(dir: &Path) -> Option<f64> {
 
 /// Returns the bytes written to `device`, which is encoded as by makedev(3).
 fn parse_diskstats(text: &str, device: u64) -> Option<f64> {
-    let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));
+    let major = (device >> 8) & 0xfff;
+    let minor = (device & 0xff) | ((device >> 12) & 0xf_ff00);
     text.lines().find_map(|line| {
         let number = |index: usize| line.split_whitespace().nth(index)?.parse::<u64>().ok();
         let sectors = number(9).filter(|_| (number(0), number(1)) == (Some(major), Some(minor)))?;
@@ -164,7 +166,8 @@ mod tests {
             let thread = |(id, switches): &(&str, f64)| {
                 ((*id).to_owned(), Thread { switches: *switches, ..Thread::default() })
             };
-            let (threads, metrics) = (threads.iter().map(thread).collect(), metrics.to_owned());
+            let threads = threads.iter().map(thread).collect();
+            let metrics = metrics.to_owned();
             Counters { threads, metrics, ..Counters::default() }
         };
         let before = at(&[("1", 10.0), ("2", 99.0)], "h_sum 1\nh_count 1\n");

@@ -216,7 +216,8 @@ fn fill(binary: &Path, options: &PerfOptions) -> Result<String> {
 }
 
 fn conditions(cluster: &Cluster, options: &PerfOptions) -> Result<String> {
-    let (version, cores) = (cluster.version()?, std::thread::available_parallelism()?);
+    let version = cluster.version()?;
+    let cores = std::thread::available_parallelism()?;
     let PerfOptions { seconds, retention, .. } = options;
     Ok(format!("{version}, {cores} cores, {seconds} s per row, retention period {retention} s."))
 }

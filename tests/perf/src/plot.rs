@@ -49,7 +49,8 @@ pub(super) fn to_svg(points: &[Point]) -> String {
     for (series, (name, colour, dashes)) in SERIES.into_iter().enumerate() {
         let mut line = String::new();
         for point in points {
-            let (x, y) = (x_of(point.offered), y_of(point.latency_ms[series]));
+            let x = x_of(point.offered);
+            let y = y_of(point.latency_ms[series]);
             line += &format!("{x:.1},{y:.1} ");
             parts.push(format!(r#"<circle cx="{x:.1}" cy="{y:.1}" r="3" fill="{colour}"/>"#));
         }

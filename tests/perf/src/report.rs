@@ -190,7 +190,8 @@ fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
 
 /// Replaces the text between a section's marker comments. Returns `None` if one is missing.
 pub(super) fn replace_section(page: &str, section: &str, text: &str) -> Option<String> {
-    let (begin, end) = (format!("<!-- begin {section} -->"), format!("<!-- end {section} -->"));
+    let begin = format!("<!-- begin {section} -->");
+    let end = format!("<!-- end {section} -->");
     let (before, rest) = page.split_once(&begin)?;
     let (_, after) = rest.split_once(&end)?;
     Some(format!("{before}{begin}\n\n{text}\n{end}{after}"))

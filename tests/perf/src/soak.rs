@@ -58,7 +58,9 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     cluster.restart_one_node()?;
     let preload_pushes = cluster.pushes_received();
     let users = Users::start(&cluster, (0..NODES).map(plain).collect())?;
-    let (started, mut samples, mut faults) = (Instant::now(), Vec::new(), 0);
+    let started = Instant::now();
+    let mut samples = Vec::new();
+    let mut faults = 0;
     let sample_count = options.minutes * 60 / SAMPLE_INTERVAL.as_secs() as u32;
     for number in 1..=sample_count {
         std::thread::sleep((SAMPLE_INTERVAL * number).saturating_sub(started.elapsed()));
@@ -77,7 +79,8 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     }
     let (activity, were_users_served) = users.stop();
     let (table, does_level_off) = usage::compare_thirds(&samples);
-    let (version, minutes) = (cluster.version()?, options.minutes);
+    let version = cluster.version()?;
+    let minutes = options.minutes;
     let text = format!("{version}, {minutes} minutes, {faults} faults. {activity}\n\n{table}");
     println!("{text}");
     let svg = usage::to_svg(&samples);
@@ -119,7 +122,8 @@ fn inject(cluster: &mut Cluster, fault: Fault, node: usize) -> Result<()> {
 }
 
 fn heal(cluster: &mut Cluster, fault: Fault, node: usize) -> Result<()> {
-    let (home, node) = (&cluster.cluster.home, &mut cluster.cluster.nodes[node]);
+    let home = &cluster.cluster.home;
+    let node = &mut cluster.cluster.nodes[node];
     match fault {
         Fault::Kill | Fault::Stop => node.try_start(home, None)?,
         Fault::Pause => signal(node.pid(), "CONT"),

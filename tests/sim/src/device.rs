@@ -290,8 +290,10 @@ impl Device {
             .filter(|lane| !lane.unacked.is_empty())
             .map(|lane| format!("{:?} k={}", lane.to, lane.unacked[0].order))
             .collect();
-        let (conn, token) = (self.conn.map(|conn| conn.node + 1), self.token.is_some());
-        let (reads, confirms) = (self.pending_read.is_some(), self.pending_confirm.is_some());
+        let conn = self.conn.map(|conn| conn.node + 1);
+        let token = self.token.is_some();
+        let reads = self.pending_read.is_some();
+        let confirms = self.pending_confirm.is_some();
         format!(
             "{}/{}: signed in {token}, connected to node {conn:?}, caught up {}, read pending \
              {reads}, confirm pending {confirms}, unacknowledged {unacked:?}, last problem {}",
@@ -340,7 +342,8 @@ impl Device {
     /// Takes the device offline at random times, but only early in the run (until `fault_phase`),
     /// so that everything can be delivered afterwards.
     fn go_offline_when_due(&mut self, ctx: &DeviceContext<'_>) {
-        let (now, settings) = (ctx.now, ctx.settings);
+        let now = ctx.now;
+        let settings = ctx.settings;
         if !settings.goes_offline || now >= settings.fault_phase || now < self.next_offline_at {
             return;
         }
@@ -525,7 +528,8 @@ impl Device {
             _ => (ReadLevel::Linearizable, frames::Consistency::Linearizable),
         };
         let after = if self.rng.chance(500) { 0 } else { self.rng.below(lane.last_seq + 1) };
-        let (id, at_least) = (lane.id, lane.last_seq);
+        let id = lane.id;
+        let at_least = lane.last_seq;
         let shown_before = self.shown_seqs.get(&lane.conv).copied().unwrap_or(0);
         let request =
             ReadRequest { conv: lane.conv, level, after, requested_at: ctx.now, shown_before };
@@ -593,7 +597,8 @@ impl Device {
 
     /// Completes all unacknowledged sends with an unknown outcome.
     pub(crate) fn abandon_sends(&mut self, ctx: &mut DeviceContext<'_>) {
-        let (now, device_ref) = (ctx.now, self.device_ref);
+        let now = ctx.now;
+        let device_ref = self.device_ref;
         for lane in &mut self.lanes {
             lane.abandon_all(device_ref, now, ctx.run_log);
         }

@@ -183,7 +183,8 @@ impl Fault {
 
 impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (at, duration) = (self.at as f64 / 1e6, self.duration as f64 / 1e6);
+        let at = self.at as f64 / 1e6;
+        let duration = self.duration as f64 / 1e6;
         write!(f, "at {at:.3} s for {duration:.3} s: {:?}", self.fault)
     }
 }
@@ -286,7 +287,8 @@ pub(crate) fn draw_damaged_majority_crash(
     behind.rotate_left(rng.index(settings.nodes - 1));
     let complete = behind.split_off(settings.minority());
     let at = rng.below(settings.fault_phase - 4 * SECOND);
-    let (lag, outage) = (rng.between(SECOND, 2 * SECOND), rng.between(50 * MS, 300 * MS));
+    let lag = rng.between(SECOND, 2 * SECOND);
+    let outage = rng.between(50 * MS, 300 * MS);
     let kill = |nodes| Fault::Kill { nodes, after: 0 };
     vec![
         ScheduledFault { at, duration: lag + outage, fault: kill(behind) },
@@ -304,7 +306,8 @@ pub(crate) fn draw_deposed_leader(settings: &Settings, rng: &mut SeededRng) -> V
     {
         return Vec::new();
     }
-    let (node, at) = (rng.index(settings.nodes), rng.below(SECOND));
+    let node = rng.index(settings.nodes);
+    let at = rng.below(SECOND);
     let duration = 2 * SECOND + 2 * settings.election.1.as_millis() as Time * MS;
     vec![
         ScheduledFault { at, duration: MS, fault: Fault::TransferLeadership(node) },
@@ -324,7 +327,8 @@ pub(crate) fn draw_partial_failure(
     }
     let node = rng.index(settings.nodes);
     let fault = if rng.chance(500) { Fault::BlockedPort(node) } else { Fault::HungDisk(node) };
-    let (at, duration) = (rng.below(settings.fault_phase), rng.between(SECOND, 8 * SECOND));
+    let at = rng.below(settings.fault_phase);
+    let duration = rng.between(SECOND, 8 * SECOND);
     let next = ScheduledFault { at, duration, fault };
     let damaging = planned.iter().filter(|planned| planned.fault.corrupts_disk());
     let mut damaged = damaging.flat_map(|planned| planned.fault.affected_nodes(settings)).collect();

@@ -446,7 +446,8 @@ impl SimNetwork {
 
     pub(crate) fn on_heartbeat(&self, from: usize, to: usize) {
         let mut state = self.0.lock();
-        let (now, nodes) = (state.now, state.nodes);
+        let now = state.now;
+        let nodes = state.nodes;
         let is_two_way = !state.blocked_ports.contains(&from) && !state.blocked_ports.contains(&to);
         let liveness = &mut state.peer_liveness[to * nodes + from];
         liveness.last_heartbeat = now;
@@ -463,7 +464,8 @@ impl SimNetwork {
     /// them.
     pub(crate) fn detect_dead_peers(&self, node: usize) {
         let mut state = self.0.lock();
-        let (now, nodes) = (state.now, state.nodes);
+        let now = state.now;
+        let nodes = state.nodes;
         for other in (0..nodes).filter(|other| *other != node) {
             let liveness = state.peer_liveness[node * nodes + other];
             let expires_at = (liveness.last_heartbeat + DEAD_AFTER)

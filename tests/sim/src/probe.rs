@@ -81,7 +81,8 @@ impl Probe {
     }
 
     pub(crate) fn sign_in(&self, node: usize) {
-        let (device, user) = (self.index, self.user.clone());
+        let device = self.index;
+        let user = self.user.clone();
         self.send_request(
             node,
             ClientRequest::SignIn { device, user, device_id: self.device_id() },
@@ -90,7 +91,8 @@ impl Probe {
 
     /// Sends a REST request, and gives up the previous one.
     pub(crate) fn request(&mut self, node: usize, method: &'static str, path: &str, body: &str) {
-        (self.request_id, self.status) = (self.request_id + 1, None);
+        self.request_id += 1;
+        self.status = None;
         let request = ClientRequest::Rest {
             device: self.index,
             request_id: self.request_id,
@@ -106,9 +108,11 @@ impl Probe {
     pub(crate) fn connect(&mut self, node: usize) {
         self.disconnect();
         let id = self.index as u64 * CONN_ID_STRIDE + self.next_number();
-        let (token, resume) = (self.token.clone().unwrap_or_default(), self.resume_token.clone());
+        let token = self.token.clone().unwrap_or_default();
+        let resume = self.resume_token.clone();
         let request = ClientRequest::Connect { device: self.index, conn: id, token, resume };
-        let (incarnation, now) = (self.send_request(node, request), self.network.now());
+        let incarnation = self.send_request(node, request);
+        let now = self.network.now();
         self.conn = Some(ProbeConnection { id, node, incarnation, last_ping: now });
         self.last_received = now;
         self.frames.clear();
@@ -142,7 +146,8 @@ impl Probe {
 
     /// Confirms that it has read a conversation up to `seq`. Returns the request's tag.
     pub(crate) fn confirm_read(&mut self, id: ConversationId, seq: u64) -> u64 {
-        let (tag, conversation) = (self.next_number(), Bytes::copy_from_slice(id.as_bytes()));
+        let tag = self.next_number();
+        let conversation = Bytes::copy_from_slice(id.as_bytes());
         let confirm =
             frames::Confirm { tag, conversation, seq, read: true, unreadable: Vec::new() };
         self.send_frame(ClientFrame::Confirm(confirm));
@@ -151,7 +156,8 @@ impl Probe {
 
     /// Reads a page of history without a read barrier.
     pub(crate) fn read_local_history(&mut self, id: ConversationId) {
-        let (tag, conversation) = (self.next_number(), Bytes::copy_from_slice(id.as_bytes()));
+        let tag = self.next_number();
+        let conversation = Bytes::copy_from_slice(id.as_bytes());
         self.send_frame(ClientFrame::ReadHistory(frames::ReadHistory {
             tag,
             of: Some(frames::read_history::Of::Conversation(conversation)),

@@ -150,7 +150,8 @@ fn build_report(plan: &Plan, world: World) -> Report {
         (state.trace.hash(), state.messages, state.now / 1000)
     };
     let mut violations = run_log.violations.clone();
-    let (acknowledged, epochs_checked) = (run_log.acknowledged, run_log.epochs_checked);
+    let acknowledged = run_log.acknowledged;
+    let epochs_checked = run_log.epochs_checked;
     if run_log.status_regressions > 0 {
         notes.push(format!(
             "a sender's delivery status went backwards {} times",

@@ -81,7 +81,8 @@ impl SdkClient {
     }
 
     pub(crate) fn send(&mut self, to: UserId) {
-        let (ticket, message_id) = (self.sent.len() as u64, format!("m{}", self.sent.len()));
+        let ticket = self.sent.len() as u64;
+        let message_id = format!("m{}", self.sent.len());
         let id = MessageId::parse(&message_id).expect("a valid id");
         self.client.send(self.now(), ticket, to.clone(), id);
         self.sent.push(Sent { to, message_id, at: self.network.now(), acknowledged_at: None });
@@ -132,7 +133,8 @@ impl SdkClient {
         self.connections.insert(id, (node, incarnation));
         self.dials += 1;
         self.transmit(id, |conn| {
-            let (device, token) = (self.index, String::new());
+            let device = self.index;
+            let token = String::new();
             NodeEvent::Client(ClientRequest::Connect { device, conn, token, resume: None })
         });
         self.client.on_connected(self.now(), id);

@@ -200,10 +200,12 @@ impl Server {
         };
         let host = EmbeddedNode::open(self.config(), environment, CancellationToken::new())
             .expect("the generated settings are valid");
-        let (handler, view) = (host.peer_handler(), host.view());
+        let handler = host.peer_handler();
+        let view = host.view();
         let front = Arc::new(Mutex::new(None));
         let exit_reason = Arc::new(Mutex::new(None));
-        let (front_slot, reason) = (Arc::clone(&front), Arc::clone(&exit_reason));
+        let front_slot = Arc::clone(&front);
+        let reason = Arc::clone(&exit_reason);
         runtime.spawn(async move {
             let error = host.run(move |front| *front_slot.lock() = Some(front)).await;
             *reason.lock() = Some(error.to_string());
@@ -269,8 +271,9 @@ impl Server {
     fn new_disk_scheduler(&mut self, incarnation: u64) -> DiskScheduler {
         let is_scheduled = Arc::new(Mutex::new(false));
         let pending = Arc::clone(&is_scheduled);
-        let (network, node, slowdown) =
-            (self.network.clone(), self.index, Arc::clone(&self.disk_slowdown));
+        let network = self.network.clone();
+        let node = self.index;
+        let slowdown = Arc::clone(&self.disk_slowdown);
         let rng = Mutex::new(SeededRng::new(self.rng.next_u64(), "barrier"));
         let (min, max) = self.settings.fsync_latency;
         let schedule = Arc::new(move || {

@@ -231,11 +231,13 @@ impl Settings {
     fn draw_larger_cluster(&mut self, episodes: &'static [Episode]) {
         use FaultMode::{Minority, NoFaults, Unrestricted};
         let mut rng = SeededRng::new(self.seed, "partial replication");
-        (self.nodes, self.replication) = (5 + rng.index(3), 3);
+        self.nodes = 5 + rng.index(3);
+        self.replication = 3;
         self.shards = u32::try_from(rng.between(2, 4)).expect("at most 4 shards");
         self.fault_mode =
             *rng.pick(&[NoFaults, Minority, Minority, Minority, Unrestricted, Unrestricted]);
-        (self.episodes, self.resumes) = (episodes, rng.chance(700));
+        self.episodes = episodes;
+        self.resumes = rng.chance(700);
         if rng.chance(500) || episodes.contains(&Episode::GatewayCutOff) {
             self.remote_events_retention =
                 Some(Duration::from_micros(SHORT_REMOTE_EVENTS_RETENTION));

@@ -537,7 +537,8 @@ impl World {
 
     fn record_fault(&self, planned: &ScheduledFault, phase: FaultPhase) {
         let keeps_quorum = self.settings.fault_mode != FaultMode::Unrestricted;
-        let (name, detail) = (planned.fault.name(), planned.to_string());
+        let name = planned.fault.name();
+        let detail = planned.to_string();
         self.run_log.recorder().record_fault(self.now * 1000, name, &detail, phase, keeps_quorum);
         self.trace(&format!("{phase:?}: {planned}"));
     }

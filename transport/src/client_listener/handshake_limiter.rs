@@ -71,7 +71,8 @@ mod tests {
     #[tokio::test]
     async fn unvalidated_address_uses_at_most_half_of_the_burst() {
         let limiter = HandshakeLimiter::new(10, 4);
-        let (address, now) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+        let address = IpAddr::from([10, 0, 0, 1]);
+        let now = Instant::now();
         let acquired =
             |validated| (0..9).filter(|_| limiter.try_acquire(now, address, validated)).count();
         assert_eq!((acquired(false), acquired(true)), (2, 2));
@@ -79,7 +80,8 @@ mod tests {
 
     #[tokio::test]
     async fn number_of_tracked_addresses_is_bounded() {
-        let (limiter, now) = (HandshakeLimiter::new(10, 4), Instant::now());
+        let limiter = HandshakeLimiter::new(10, 4);
+        let now = Instant::now();
         let exhausted = IpAddr::from([9, 9, 9, 9]);
         while limiter.try_acquire(now, exhausted, true) {}
         for number in 0..=u16::MAX {

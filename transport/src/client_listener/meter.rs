@@ -54,7 +54,8 @@ pub(super) struct MeteredExecutor(pub(super) Option<Arc<dyn ConnectionMeter>>);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for MeteredExecutor {
     fn execute(&self, stream: F) {
-        let (meter, mut stream) = (self.0.clone(), Box::pin(stream));
+        let meter = self.0.clone();
+        let mut stream = Box::pin(stream);
         TokioExecutor::new()
             .execute(poll_fn(move |cx| poll_metered(meter.as_deref(), stream.as_mut(), cx)));
     }

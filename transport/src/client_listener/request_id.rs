@@ -36,7 +36,8 @@ pub(super) async fn tag<B, F: Future<Output = Response>>(
 ) -> Response {
     let given = request.headers().get(HEADER).and_then(|id| id.to_str().ok());
     let id = given.filter(|id| is_well_formed(id)).map_or_else(generate, str::to_owned);
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let (mut head, mut body) = handle(request).await.into_parts();
     if head.headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == Problem::MEDIA_TYPE) {
         // A problem is a JSON object that is already in memory. In response to HEAD it is absent.
@@ -77,7 +78,8 @@ fn generate() -> String {
 fn admit_log_line() -> Option<u32> {
     /// The start of the current second, and the errors in it.
     static WINDOW: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
-    let (now, mut window) = (Instant::now(), WINDOW.lock());
+    let now = Instant::now();
+    let mut window = WINDOW.lock();
     let (start, errors) = window.get_or_insert((now, 0));
     if now.duration_since(*start) >= Duration::from_secs(1) {
         *start = now;

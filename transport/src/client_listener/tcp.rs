@@ -275,13 +275,15 @@ async fn serve<S>(
     let meter = meters.map(|meters| meters.open(connection.peer.ip()));
     let builder = http_builder(&state.limits, meter.clone());
     let service = hyper::service::service_fn({
-        let (state, connection) = (Arc::clone(&state), Arc::clone(&connection));
+        let state = Arc::clone(&state);
+        let connection = Arc::clone(&connection);
         let meter = meter.clone();
         move |mut request: Request<Incoming>| {
             if let Some(meter) = &meter {
                 request.extensions_mut().insert(Arc::clone(meter));
             }
-            let (router, state) = (router.clone(), Arc::clone(&state));
+            let router = router.clone();
+            let state = Arc::clone(&state);
             let connection = Arc::clone(&connection);
             let handle = move |request| handle_request(router, state, connection, request);
             let response = super::request_id::tag(request, handle);

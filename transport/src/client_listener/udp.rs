@@ -121,8 +121,8 @@ pub(super) async fn accept(state: Arc<ListenerState>, endpoint: Endpoint) {
             incoming = endpoint.accept() => incoming,
         };
         let Some(incoming) = incoming else { return };
-        let (address, validated) =
-            (incoming.remote_address().ip(), incoming.remote_address_validated());
+        let address = incoming.remote_address().ip();
+        let validated = incoming.remote_address_validated();
         let needs_retry = !validated && state.admission.is_over_half_full();
         if needs_retry || !state.handshake_limiter.try_acquire(Instant::now(), address, validated) {
             if validated {

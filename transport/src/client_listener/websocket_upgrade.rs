@@ -210,7 +210,8 @@ struct UpgradeParams {
 
 impl UpgradeParams {
     fn from_request(request: &Request, encoding: Encoding, client: SocketAddr) -> Self {
-        let (headers, is_http_2) = (request.headers(), request.version() == Version::HTTP_2);
+        let headers = request.headers();
+        let is_http_2 = request.version() == Version::HTTP_2;
         let resume = headers.get(RESUME_HEADER).and_then(|value| value.to_str().ok());
         Self {
             encoding,

@@ -92,7 +92,8 @@ pub(crate) fn new_halves(
         reservation: MemoryReservation::default(),
         silence_watch: None,
     };
-    let (pending, reservation) = (VecDeque::new(), MemoryReservation::default());
+    let pending = VecDeque::new();
+    let reservation = MemoryReservation::default();
     (
         reader,
         Writer {
@@ -205,7 +206,8 @@ impl Reader {
 /// Counts checks instead of time, so that a process that was suspended does not blame its peer.
 async fn watch_silence(connection: Connection, listener: impl Fn(bool)) {
     const QUIET_CHECKS: u32 = 4;
-    let (mut received, mut quiet_checks) = (0, 0);
+    let mut received = 0;
+    let mut quiet_checks = 0;
     loop {
         sleep(KEEPALIVE_TIMEOUT / (QUIET_CHECKS + 1)).await;
         let was_silent = quiet_checks >= QUIET_CHECKS;

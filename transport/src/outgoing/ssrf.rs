@@ -36,7 +36,8 @@ impl Resolve for CheckedResolver {
 
 /// Keeps the first addresses of each IP version, in their order.
 fn limit_per_family(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
-    let (mut v4, mut v6) = (0, 0);
+    let mut v4 = 0;
+    let mut v6 = 0;
     let is_within_limit = |address: &SocketAddr| {
         let count = if address.is_ipv4() { &mut v4 } else { &mut v6 };
         *count += 1;
@@ -84,7 +85,8 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
         return is_public_v4(inner);
     }
     let embedded = |high: u16, low: u16| {
-        let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
+        let [a, b] = high.to_be_bytes();
+        let [c, d] = low.to_be_bytes();
         is_public_v4(Ipv4Addr::new(a, b, c, d))
     };
     match segments {

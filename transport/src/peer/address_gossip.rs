@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn each_address_change_is_sent_once() {
-        let (gossip, mut sent_version) = (AddressGossip::default(), 0);
+        let gossip = AddressGossip::default();
+        let mut sent_version = 0;
         assert_eq!(gossip.updates_since(&mut sent_version), []);
         gossip.record(1, &address_with_port(1));
         gossip.record(2, &address_with_port(2));

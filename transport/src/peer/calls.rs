@@ -133,7 +133,8 @@ impl CallQueue {
         state.queued.clear();
         state.queued_bytes = 0;
         let responders = std::mem::take(&mut state.responders);
-        let (last_sent_id, writer) = (state.last_sent_id, state.writer.take());
+        let last_sent_id = state.last_sent_id;
+        let writer = state.writer.take();
         drop(state);
         if let Some(writer) = writer {
             writer.wake();

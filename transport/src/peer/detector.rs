@@ -161,7 +161,8 @@ impl FailureDetector {
 
     /// Records that a packet arrived from `peer`, and marks it alive if both directions work.
     pub(super) fn record_activity(&self, peer: &Peer, direction: Direction) {
-        let (liveness, now) = (&peer.liveness, self.now_us().max(1));
+        let liveness = &peer.liveness;
+        let now = self.now_us().max(1);
         liveness.last_received_us[direction as usize].store(now, Ordering::Release);
         if !liveness.is_alive() && now < self.expires_at_us(peer) {
             self.set_alive(peer, true);
@@ -192,7 +193,8 @@ impl FailureDetector {
 
     /// Declares peers dead when they time out. Never returns.
     pub(super) async fn run(self: Arc<Self>, peers: Arc<PeerRegistry>) {
-        let (mut due, mut grace_until) = (u64::MAX, 0);
+        let mut due = u64::MAX;
+        let mut grace_until = 0;
         loop {
             self.wait(due, grace_until).await;
             let now = self.now_us();

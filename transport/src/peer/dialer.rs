@@ -51,7 +51,8 @@ pub(super) struct DialerState {
 
 impl DialerState {
     fn heartbeat_source(&self) -> HeartbeatSource {
-        let (health, gossip) = (self.health.clone(), self.gossip.clone());
+        let health = self.health.clone();
+        let gossip = self.gossip.clone();
         HeartbeatSource { interval: self.heartbeat_interval, health, gossip }
     }
 }
@@ -166,7 +167,8 @@ impl LaneConnection {
     }
 
     fn record_status(&self, failure: Option<PeerConnectionError>) {
-        let (peer, lane) = (self.peer.node, self.lane.name());
+        let peer = self.peer.node;
+        let lane = self.lane.name();
         metrics::gauge!("synod_peer_connection_up", "peer" => peer.to_string(), "lane" => lane)
             .set(if failure.is_none() { 1.0 } else { 0.0 });
         if self.peer.record_status(self.lane, failure.clone()) {
@@ -315,7 +317,8 @@ mod tests {
 
     #[test]
     fn duplicate_grace_period_restarts_after_a_pause() {
-        let (mut duplicates, start) = (DuplicateRejections::default(), Instant::now());
+        let mut duplicates = DuplicateRejections::default();
+        let start = Instant::now();
         let mut reject_at = |at: f64| duplicates.record(start + Duration::from_secs_f64(at));
         assert!(!reject_at(0.0));
         assert!(!reject_at(60.0), "a rejection a minute ago does not count");

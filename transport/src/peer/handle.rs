@@ -102,7 +102,8 @@ impl PeerTransport {
             incarnation: config.incarnation,
             rejection: watch::Sender::new(None),
         });
-        let (node, task_failed) = (config.node, CancellationToken::new());
+        let node = config.node;
+        let task_failed = CancellationToken::new();
         let shared =
             Shared { node, local_addr, peers, detector, inbound, dialer, stop, task_failed };
         let transport = PeerTransport { shared: Arc::new(shared) };
@@ -121,7 +122,8 @@ impl PeerTransport {
             inbound::accept(inbound.clone(), listener, admitted, stop.clone()),
         );
         self.spawn_supervised(stop, serve_connections(inbound.clone(), connections, stop.clone()));
-        let (detection, stopped) = (detector.clone().run(peers.clone()), stop.clone());
+        let detection = detector.clone().run(peers.clone());
+        let stopped = stop.clone();
         self.spawn_supervised(stop, async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
@@ -136,7 +138,8 @@ impl PeerTransport {
         stop: &CancellationToken,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (task, stop) = (tokio::spawn(task), stop.clone());
+        let task = tokio::spawn(task);
+        let stop = stop.clone();
         let task_failed = self.shared.task_failed.clone();
         tokio::spawn(async move {
             let result = task.await;

@@ -131,7 +131,8 @@ pub(super) async fn accept(
             inbound.refused.too_many.fetch_add(1, Ordering::Relaxed);
             continue;
         };
-        let (inbound, admitted) = (inbound.clone(), admitted.clone());
+        let inbound = inbound.clone();
+        let admitted = admitted.clone();
         let stop = stop.clone();
         tokio::spawn(async move {
             let authentication = tokio::time::timeout(

@@ -172,7 +172,8 @@ impl LaneMethod {
         &self,
         request: Request<Streaming<Batch>>,
     ) -> Result<Response<LaneStream>, Status> {
-        let (peer, lane) = (caller(&request).peer, self.lane);
+        let peer = caller(&request).peer;
+        let lane = self.lane;
         let is_heard = self.inbound.detector.is_heard(&peer);
         let incarnation_id = peer
             .admit_incarnation(Incarnation::from_header(request.metadata()), is_heard)

@@ -333,7 +333,8 @@ async fn partial_websocket_frames_are_bounded_by_the_memory_budget() {
         ..Limits::default()
     })
     .await;
-    let (rest, mut connections) = (vec![0; PARTIAL_FRAME_BYTES], Vec::new());
+    let rest = vec![0; PARTIAL_FRAME_BYTES];
+    let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         let mut stream = raw_websocket(&server, "binary").await;
         // An empty first message, then the header of a 1 MiB frame.
@@ -354,7 +355,8 @@ async fn partial_quic_frames_are_bounded_by_the_memory_budget() {
         ..Limits::default()
     })
     .await;
-    let (rest, mut connections) = (vec![0; PARTIAL_FRAME_BYTES], Vec::new());
+    let rest = vec![0; PARTIAL_FRAME_BYTES];
+    let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         let (endpoint, connection) = raw_quic_connection(&server, b"synod/1").await;
         let (mut send, receive) = connection.open_bi().await.unwrap();

@@ -81,7 +81,8 @@ async fn plain_http3_request_gets_404_and_is_closed() {
 #[tokio::test]
 async fn endless_padding_before_the_settings_or_the_request_closes_the_connection() {
     // Empty frames of a reserved type (RFC 9114, 7.2.8).
-    let (server, padding) = (start().await, [0x21, 0].repeat(4096));
+    let server = start().await;
+    let padding = [0x21, 0].repeat(4096);
     let (_endpoint, connection) = raw_h3_connection(&server).await;
     let mut control = connection.open_uni().await.unwrap();
     control.write_all(&[&[0], &padding[..]].concat()).await.unwrap();

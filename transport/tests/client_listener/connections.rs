@@ -26,7 +26,8 @@ async fn assert_echoes(mut conn: FramedConnection) -> FramedConnection {
         .map(|(n, size)| Bytes::from(vec![b'a' + n as u8; *size]))
         .collect();
     let mut queue: VecDeque<Bytes> = sent.iter().cloned().collect();
-    let (mut reader, mut writer) = (conn.reader, conn.writer);
+    let mut reader = conn.reader;
+    let mut writer = conn.writer;
     let sending = async {
         writer.send(&mut queue).await.unwrap();
         assert!(queue.is_empty(), "send drains the queue");

@@ -129,7 +129,8 @@ async fn response_to_a_write_is_never_replaced_with_overloaded() {
     /// Larger than all buffers of a connection together.
     const LONG: usize = 15 << 20;
     const SHORT: usize = 128 << 10;
-    let (long, short) = (|| async { vec![7_u8; LONG] }, || async { vec![7_u8; SHORT] });
+    let long = || async { vec![7_u8; LONG] };
+    let short = || async { vec![7_u8; SHORT] };
     let router = Router::new().route("/long", get(long).post(long));
     let router = router.route("/short", get(short).post(short));
     let limits = Limits { buffered_bytes_per_client_max: LONG + OVERHEAD, ..Limits::default() };

@@ -73,7 +73,8 @@ async fn shutdown_is_not_reported_by_try_next_or_after_ignore_stop() {
         let (result_tx, mut results) = mpsc::unbounded_channel();
         let stopping = stop.clone();
         let on_connection: ConnectionHandler = Arc::new(move |mut conn| {
-            let (results, stop) = (result_tx.clone(), stopping.clone());
+            let results = result_tx.clone();
+            let stop = stopping.clone();
             async move {
                 conn.reader.next().await.unwrap();
                 if ignored {

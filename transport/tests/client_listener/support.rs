@@ -93,7 +93,8 @@ pub(crate) async fn start_with_runtime(
     let (opened_tx, opened) = mpsc::unbounded_channel();
     let (closed_tx, closed) = mpsc::unbounded_channel();
     let on_connection: ConnectionHandler = Arc::new(move |conn| {
-        let (opened, closed) = (opened_tx.clone(), closed_tx.clone());
+        let opened = opened_tx.clone();
+        let closed = closed_tx.clone();
         async move {
             conn.permit.as_ref().unwrap().authenticate_backend("echo");
             let _ = opened.send(ConnectionInfo {

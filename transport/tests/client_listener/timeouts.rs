@@ -156,8 +156,9 @@ async fn quic_connection_survives_a_suspension_and_a_new_address() {
 async fn assert_vanished_peer_times_out(is_browser: bool) {
     let limits = Limits { keepalive_timeout: Duration::from_millis(500), ..Limits::default() };
     let mut server = start_with_limits(limits).await;
-    let (tls, address, hashes) =
-        (server.tls.clone(), server.address, server.browser_identity.hashes());
+    let tls = server.tls.clone();
+    let address = server.address;
+    let hashes = server.browser_identity.hashes();
     let (ready_tx, mut ready) = mpsc::unbounded_channel();
     let (release, released) = std::sync::mpsc::channel::<()>();
     // The client's whole runtime freezes, like a machine that lost power.

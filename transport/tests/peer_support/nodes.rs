@@ -158,7 +158,8 @@ pub(crate) async fn start(ca: &CertificateAuthority, node: u64, options: Options
         heartbeat_interval: options.heartbeat_interval,
         failure_timeout: options.failure_timeout,
     };
-    let (recorder, stop) = (Arc::new(Recorder::default()), CancellationToken::new());
+    let recorder = Arc::new(Recorder::default());
+    let stop = CancellationToken::new();
     let handler = Arc::new(RecordingHandler(recorder.clone()));
     let transport = PeerTransport::serve(config, handler, stop.clone()).await.expect("a free port");
     TestNode { transport, recorder, stop }

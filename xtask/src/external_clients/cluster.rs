@@ -27,7 +27,8 @@ impl DemoCluster {
     /// Starts the cluster with a fresh data directory under `dir`, and waits until it is ready. If
     /// that fails, the error is the demo's output.
     pub(super) fn start(synod: &Path, dir: &Path) -> Result<Self, String> {
-        let (data, log) = (dir.join("data"), dir.join("cluster.log"));
+        let data = dir.join("data");
+        let log = dir.join("cluster.log");
         if data.exists() {
             fs::remove_dir_all(&data).map_err(|error| format!("{}: {error}", data.display()))?;
         }

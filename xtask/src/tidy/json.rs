@@ -24,7 +24,8 @@ pub(super) fn check(source: &SourceFile) -> Vec<Finding> {
     {
         return Vec::new();
     }
-    let (mut findings, mut in_deserialized_type) = (Vec::new(), false);
+    let mut findings = Vec::new();
+    let mut in_deserialized_type = false;
     for (line, number) in source.code_before_tests().lines().map(str::trim).zip(1..) {
         if line.starts_with("#[") {
             in_deserialized_type |= contains_word(line, "Deserialize");

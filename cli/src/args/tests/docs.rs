@@ -46,7 +46,9 @@ fn doc_files() -> Vec<PathBuf> {
 
 /// Returns every command in a Markdown page.
 fn extract_commands(page: &str) -> Vec<DocumentedCommand> {
-    let (mut commands, mut prose, mut in_block) = (Vec::new(), String::new(), false);
+    let mut commands = Vec::new();
+    let mut prose = String::new();
+    let mut in_block = false;
     for line in page.lines().map(str::trim) {
         if line.starts_with("```") {
             in_block = !in_block;
@@ -116,7 +118,8 @@ fn validation_error(documented: &DocumentedCommand) -> Option<String> {
 
 #[test]
 fn every_documented_command_parses() {
-    let (mut count, mut errors) = (0, Vec::new());
+    let mut count = 0;
+    let mut errors = Vec::new();
     for path in doc_files() {
         let page = std::fs::read_to_string(&path).expect("a readable page");
         for documented in extract_commands(&page) {

@@ -28,7 +28,8 @@ impl ClusterStatus {
         let mut problems = self.blocked_ports();
         problems.extend(self.partitions());
         for node in self.responding() {
-            let (id, show) = (node.node, format!("synod node show {}", node.node));
+            let id = node.node;
+            let show = format!("synod node show {}", node.node);
             if node.disk.stalled {
                 let description = format!("node {id}: its disk has stopped completing writes");
                 let next_step = "check the disk and the file system of its data directory";
@@ -76,7 +77,8 @@ impl ClusterStatus {
             sources.entry(to).or_default().insert(from);
         }
         let describe = |(to, from): (u64, BTreeSet<u64>)| {
-            let (from, address) = (name_all("node", &from), self.peer_address(to));
+            let from = name_all("node", &from);
+            let address = self.peer_address(to);
             let description = format!(
                 "connections from {from} to the peer port of node {to} ({address}) fail, although \
                  those in the other direction work"
@@ -100,7 +102,8 @@ impl ClusterStatus {
                 is_silent && (reaches_any(node) || !reaches_any(target))
             });
             let reporters: BTreeSet<u64> = reports.map(|(node, _)| node.node).collect();
-            let (id, address) = (target.node, self.peer_address(target.node));
+            let id = target.node;
+            let address = self.peer_address(target.node);
             let description = format!(
                 "node {id} is running, but unreachable from {}",
                 name_all("node", &reporters)
@@ -112,7 +115,8 @@ impl ClusterStatus {
 
     /// Finds the groups that do not commit, and the reachable voters that do not keep up.
     fn replication_stalls(&self) -> Vec<HealthProblem> {
-        let (leaders, mut stuck) = (self.shards(), BTreeSet::new());
+        let leaders = self.shards();
+        let mut stuck = BTreeSet::new();
         let mut stalled: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
         for node in self.responding() {
             let leads = |group| leaders[&group].1 == Some(node.node);

@@ -137,7 +137,8 @@ fn node_report(
 }
 
 fn group_reports(before: &ClusterSample, after: &ClusterSample, seconds: f64) -> Vec<GroupReport> {
-    let (earlier, now) = (before.applied_indexes(), after.applied_indexes());
+    let earlier = before.applied_indexes();
+    let now = after.applied_indexes();
     let group = |(id, (_, leader, _)): (u32, (u64, Option<u64>, Vec<u64>))| {
         let applied = now.get(&id).copied().unwrap_or(0);
         let increase = applied.saturating_sub(earlier.get(&id).copied().unwrap_or(applied));

@@ -81,7 +81,8 @@ pub(super) fn check_free_space(data: &Path) -> CheckResult {
             format!("cannot determine the free space of {}", data.display()),
         );
     };
-    let (free, total) = (space.free_bytes, space.total_bytes);
+    let free = space.free_bytes;
+    let total = space.total_bytes;
     let gibibytes = |bytes: u64| bytes as f64 / f64::from(1 << 30);
     let finding = format!(
         "{:.1} of {:.1} GiB free under {}",
@@ -128,7 +129,8 @@ fn rate_fsync(latencies: &[Duration], dir: &Path) -> CheckResult {
     const NAME: &str = "fsync";
     let percentile =
         |quantile: usize| latencies[(latencies.len() * quantile / 100).min(latencies.len() - 1)];
-    let (median, p99) = (percentile(50), percentile(99));
+    let median = percentile(50);
+    let p99 = percentile(99);
     let finding = format!(
         "fdatasync takes {:.1} ms, p99 {:.1} ms, in {}",
         median.as_secs_f64() * 1e3,

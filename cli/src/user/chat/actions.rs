@@ -179,7 +179,8 @@ async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure>
         ("restore", key) => {
             let key: RecoveryKey = key.parse().map_err(backup_failure)?;
             let report = client.restore_key_backup(&key).await.map_err(backup_failure)?;
-            let (restored, damaged) = (report.restored, report.damaged);
+            let restored = report.restored;
+            let damaged = report.damaged;
             format!("restored {restored} messages and skipped {damaged} damaged entries")
         }
         _ => return Err(Failure::usage(BACKUP_USAGE)),

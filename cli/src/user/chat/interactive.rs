@@ -367,12 +367,14 @@ impl<'a> ChatApp<'a> {
     async fn reload(&mut self) {
         self.reload_at = None;
         let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
-        let (client, own_user) = (self.client, self.client.user());
+        let client = self.client;
+        let own_user = self.client.user();
         let conversation = chat_pane.to.conversation(own_user);
         let page_end = chat_pane.page_stack.last().copied();
         // Read the outbox before the history. A message that is acknowledged in between then shows
         // up in both, rather than in neither.
-        let (pending, refused) = (client.pending_sends().await, client.refused_sends().await);
+        let pending = client.pending_sends().await;
+        let refused = client.refused_sends().await;
         let page = client.stored_history(conversation, page_end, PAGE_SIZE as usize).await;
         // Ignore errors: a stopped client reports the reason through its inbox.
         let (Ok(page), Ok(mut pending), Ok(mut refused)) = (page, pending, refused) else { return };
@@ -391,7 +393,8 @@ impl<'a> ChatApp<'a> {
         let unreadable = self.unreadable.get(&conversation).cloned().unwrap_or_default();
         chat_pane.verification =
             verification::summary(client, &chat_pane.to).await.unwrap_or_default();
-        let (messages, is_older_page) = (page.messages, page_end.is_some());
+        let messages = page.messages;
+        let is_older_page = page_end.is_some();
         chat_pane.entries =
             LocalHistory { messages, pending, refused, receipts, unreadable, is_older_page }
                 .entries(own_user);
@@ -481,7 +484,8 @@ impl<'a> ChatApp<'a> {
             Pane::Chat(chat_pane) => Some(chat_pane.to.clone()),
             Pane::List(_) => None,
         };
-        let (client, line) = (self.client, line.to_owned());
+        let client = self.client;
+        let line = line.to_owned();
         Box::pin(async move {
             let result = actions::run(client, to.as_ref(), &line).await;
             result.unwrap_or_else(|failure| vec![failure.message])

@@ -57,9 +57,11 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
     let conversation = to.conversation(client.user());
     let mut lines = LineReader::new(input::spawn_reader());
     let mut in_flight: FuturesUnordered<SendFuture> = FuturesUnordered::new();
-    let (mut stdin_ended, mut first_error) = (false, None);
+    let mut stdin_ended = false;
+    let mut first_error = None;
     let mut awaits_backlog = true;
-    let (mut last_progress, mut fewest_pending) = (Instant::now(), usize::MAX);
+    let mut last_progress = Instant::now();
+    let mut fewest_pending = usize::MAX;
     let mut poll_timer = interval(OUTBOX_POLL_INTERVAL);
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // If the conversation is encrypted, this makes a new device join it, so that it can decrypt
@@ -112,7 +114,8 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
                     return Ok(first_error.unwrap_or(Exit::Ok));
                 }
                 if pending_count < fewest_pending {
-                    (last_progress, fewest_pending) = (Instant::now(), pending_count);
+                    last_progress = Instant::now();
+                    fewest_pending = pending_count;
                 }
                 if last_progress.elapsed() > ACK_TIMEOUT {
                     return Err(ack_timeout_failure(pending_count, stdin_ended));

@@ -111,7 +111,8 @@ fn local_preview(item: &Conversation, stored: &[StoredConversation]) -> Option<S
 pub(super) async fn from_local_store(
     client: &Client,
 ) -> Result<Vec<ConversationSummary>, RequestError> {
-    let (own_user, pending) = (client.user(), client.pending_sends().await?);
+    let own_user = client.user();
+    let pending = client.pending_sends().await?;
     let mut summaries = Vec::new();
     for stored in client.stored_conversations().await?.into_iter().take(LISTED_MAX as usize) {
         let unsent = pending.iter().filter(|send| send.conversation == stored.conversation);

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn second_cell_of_an_emoji_is_erased_and_not_printed() {
-        let (old, mut new) = (Buffer::with_lines(["abc"]), Buffer::with_lines(["❤\u{fe0f}x"]));
+        let old = Buffer::with_lines(["abc"]);
+        let mut new = Buffer::with_lines(["❤\u{fe0f}x"]);
         force_emoji_widths(&mut new);
         let printed: Vec<_> =
             old.diff(&new).into_iter().map(|(x, _, cell)| (x, cell.symbol())).collect();

@@ -67,7 +67,8 @@ pub(super) struct ChatPane {
 pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
     let area = frame.area();
     let Some(last_row) = area.height.checked_sub(1) else { return };
-    let (width, height) = (usize::from(area.width).max(WIDTH_MIN), usize::from(area.height));
+    let width = usize::from(area.width).max(WIDTH_MIN);
+    let height = usize::from(area.height);
     let notice = notice_rows(ui, width);
     let rows = height.saturating_sub(RESERVED_ROWS);
     let content_rows = rows.saturating_sub(notice.len());
@@ -275,7 +276,8 @@ fn local_date_time(ui: &UiState, at_ms: u64) -> (String, String) {
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for part in text.split('\n') {
-        let (mut line, mut used) = (String::new(), 0);
+        let mut line = String::new();
+        let mut used = 0;
         for word in sanitize(part).split_inclusive(' ') {
             if used > 0 && used + display_width(word.trim_end()) > width {
                 lines.push(std::mem::take(&mut line));
@@ -303,7 +305,8 @@ pub(super) mod tests {
     use super::*;
 
     fn entry(seq: u64, text: &str) -> TranscriptEntry {
-        let (sender, text) = ("bob".to_owned(), text.to_owned());
+        let sender = "bob".to_owned();
+        let text = text.to_owned();
         TranscriptEntry { seq: Some(Seq(seq)), at_ms: seq * 60_000, sender, text, status: None }
     }
 
@@ -331,7 +334,8 @@ pub(super) mod tests {
 
     /// Returns the screen with one symbol for each cell, and `|` before the cell with the cursor.
     pub(crate) fn screen_text(ui: &UiState, (width, height): (usize, usize)) -> String {
-        let (width, height) = (width as u16, height as u16);
+        let width = width as u16;
+        let height = height as u16;
         let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
         let Ok(_) = terminal.draw(|frame| render(ui, frame, Painter(false)));
         let Ok(cursor) = terminal.get_cursor_position();
@@ -347,7 +351,8 @@ pub(super) mod tests {
     #[test]
     fn conversation_shows_sender_time_text_and_status() {
         let mut own = entry(3, "fine");
-        (own.sender, own.status) = ("alice".to_owned(), Some(SendStatus::Delivered));
+        own.sender = "alice".to_owned();
+        own.status = Some(SendStatus::Delivered);
         let mut ui = ui_with(vec![entry(1, "how are\nyou?"), own]);
         ui.new_messages.insert("carol".to_owned(), 2);
         ui.input = LineEditor { before: "and y".to_owned(), after: "ou?".to_owned() };
@@ -403,7 +408,8 @@ pub(super) mod tests {
         let size = (40, 12);
         let long = |seq: u64| "word ".repeat(seq as usize % 20);
         let all: Vec<TranscriptEntry> = (1..=50).map(|seq| entry(seq, &long(seq))).collect();
-        let (mut below, mut seen) = (51, Vec::new());
+        let mut below = 51;
+        let mut seen = Vec::new();
         while below > 1 {
             let before = all.iter().filter(|entry| entry.seq < Some(Seq(below)));
             let ui = ui_with(before.cloned().collect());

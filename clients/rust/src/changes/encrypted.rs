@@ -81,7 +81,8 @@ impl Client {
         }
         let target = self.find_target(id).await?;
         check(&op, &target, self.user.as_str())?;
-        let (sender, message_id) = (target.sender, target.message_id);
+        let sender = target.sender;
+        let message_id = target.message_id;
         let relation = Relation { kind: op.kind.into(), seq: id.seq.0, sender, message_id };
         let message = OutgoingMessage {
             to: Recipient::Conversation(id.conversation),
@@ -160,7 +161,8 @@ fn check(op: &RelationOp, target: &frames::Message, user: &str) -> Result<(), Re
 }
 
 fn refusal(code: ProblemCode, detail: &str) -> RestError {
-    let (code, detail) = (code.as_str().to_owned(), detail.to_owned());
+    let code = code.as_str().to_owned();
+    let detail = detail.to_owned();
     refused(Problem { code, detail, ..Problem::default() })
 }
 

@@ -44,7 +44,9 @@ impl ChangeTracker {
     /// Restores the progress of a previous run.
     pub(super) fn restore(&mut self, conversation: ConversationId, target: u64, confirmed: u64) {
         let state = self.conversations.entry(conversation).or_default();
-        (state.delivered, state.target, state.confirmed) = (target, target, confirmed);
+        state.delivered = target;
+        state.target = target;
+        state.confirmed = confirmed;
         self.dirty.insert(conversation);
     }
 
@@ -53,7 +55,8 @@ impl ChangeTracker {
         let unpersisted = std::mem::take(&mut self.unpersisted).into_iter();
         let records = unpersisted.filter_map(|conversation| {
             let state = self.conversations.get(&conversation)?;
-            let (target, confirmed) = (state.target, state.confirmed);
+            let target = state.target;
+            let confirmed = state.confirmed;
             Some(Record::ChangeCursor { conversation, local: target, confirmed })
         });
         records.collect()

@@ -46,7 +46,9 @@ impl Core {
         if i64::try_from(head.last_seq.max(head.last_change).max(head.read)).is_err() {
             return;
         }
-        let (last_seq, last_change, read) = (Seq(head.last_seq), head.last_change, Seq(head.read));
+        let last_seq = Seq(head.last_seq);
+        let last_change = head.last_change;
+        let read = Seq(head.read);
         let is_known = self.channels.heads.insert(conversation, last_seq).is_some();
         let rewind = !is_known || self.channels.may_rewind;
         let skipped_messages = is_known && self.delivery.is_behind(conversation, last_seq);

@@ -57,7 +57,8 @@ impl ConfirmationTracker {
     /// Restores the cursors of a previous run.
     pub(super) fn restore(&mut self, id: ConversationId, target: Cursors, confirmed: Cursors) {
         let state = self.conversations.entry(id).or_default();
-        (state.target, state.confirmed) = (target, confirmed);
+        state.target = target;
+        state.confirmed = confirmed;
         self.dirty.insert(id);
     }
 
@@ -66,7 +67,8 @@ impl ConfirmationTracker {
         let unpersisted = std::mem::take(&mut self.unpersisted).into_iter();
         let records = unpersisted.filter_map(|conversation| {
             let state = self.conversations.get(&conversation)?;
-            let (target, confirmed) = (state.target, state.confirmed);
+            let target = state.target;
+            let confirmed = state.confirmed;
             Some(Record::Cursors { conversation, local: target, confirmed })
         });
         records.collect()
@@ -81,7 +83,8 @@ impl ConfirmationTracker {
     /// deadline at the latest.
     pub(super) fn reset(&mut self, conversation: ConversationId) {
         if let Some(state) = self.conversations.get_mut(&conversation) {
-            (state.target, state.confirmed) = (Cursors::default(), Cursors::default());
+            state.target = Cursors::default();
+            state.confirmed = Cursors::default();
             state.in_flight = None;
         }
     }

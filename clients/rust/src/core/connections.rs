@@ -166,7 +166,8 @@ impl ConnectionSet {
             }
             self.next_node = (self.next_node + 1) % self.nodes.len();
         }
-        let (id, node) = (self.next_id, self.nodes[self.next_node]);
+        let id = self.next_id;
+        let node = self.nodes[self.next_node];
         self.next_id += 1;
         self.next_node = (self.next_node + 1) % self.nodes.len();
         self.connections.push(Connection {

@@ -69,7 +69,8 @@ impl DeliveryTracker {
 
     /// Restores the delivery cursor and the last delivery status of a previous run.
     pub(super) fn restore(&mut self, stored: &ConversationProgress) {
-        let (delivered, status) = (stored.local.delivered, stored.status);
+        let delivered = stored.local.delivered;
+        let status = stored.status;
         let state = self.conversations.entry(stored.conversation).or_default();
         state.unreadable = stored.unreadable.clone();
         // If nothing was processed yet, the node decides where delivery starts.
@@ -117,7 +118,8 @@ impl DeliveryTracker {
         incoming: &mut VecDeque<ClientEvent>,
     ) -> Option<ConversationId> {
         let conversation = ConversationId::from_bytes(&message.conversation).ok()?;
-        let (seq, is_own) = (message.seq, message.device == self.own_device.0);
+        let seq = message.seq;
+        let is_own = message.device == self.own_device.0;
         let can_add_gap = self.gaps.len() < GAPS_MAX;
         let state = self.conversations.entry(conversation).or_default();
         // The node starts after the device's cursor. If the user was removed and added back, that
@@ -211,8 +213,10 @@ impl DeliveryTracker {
             false => UnreadableRanges::covering(ranges),
         };
         if latest != state.status || unreadable != state.unreadable {
-            (state.status, state.unreadable) = (latest, unreadable.clone());
-            let (delivered, read) = (Seq(latest.0), Seq(latest.1));
+            state.status = latest;
+            state.unreadable = unreadable.clone();
+            let delivered = Seq(latest.0);
+            let read = Seq(latest.1);
             incoming.push_back(ClientEvent::DeliveryStatus {
                 conversation,
                 delivered,

@@ -50,7 +50,8 @@ impl HistoryCheck {
         let Ok(conversation) = ConversationId::from_bytes(&message.conversation) else { return };
         if self.received.get(&conversation).is_none_or(|head| head.seq.0 < message.seq) {
             // A copy, which does not keep the whole frame in memory.
-            let (seq, chain) = (Seq(message.seq), Bytes::copy_from_slice(&message.chain));
+            let seq = Seq(message.seq);
+            let chain = Bytes::copy_from_slice(&message.chain);
             self.received.insert(conversation, ChainHead { conversation, seq, chain });
         }
     }
@@ -140,7 +141,8 @@ impl HistoryCheck {
             CheckStep::Refill { pages_left, .. } => {
                 let first = page.messages.first().map_or(0, |message| message.seq);
                 if pages_left > 1 && first > 1 {
-                    let (below, pages_left) = (Seq(first), pages_left - 1);
+                    let below = Seq(first);
+                    let pages_left = pages_left - 1;
                     let step = CheckStep::Refill { below, pages_left };
                     self.queue.push_back((conversation, step));
                 }

@@ -74,7 +74,8 @@ impl Session {
 
     /// Returns when to refresh the current token, based on the last reported cluster time.
     fn due_at(&self, now: Duration) -> Option<Duration> {
-        let ((synced_at, at_ms), expires_at) = (self.cluster_time?, self.credentials.expires_at?);
+        let (synced_at, at_ms) = self.cluster_time?;
+        let expires_at = self.credentials.expires_at?;
         let valid_for = Duration::from_millis(expires_at.0.saturating_sub(at_ms));
         let left = (synced_at + valid_for).saturating_sub(now);
         Some(now + left - (left / 4).min(REFRESH_MARGIN_MAX))

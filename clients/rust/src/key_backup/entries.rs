@@ -128,7 +128,8 @@ fn entry_owner(entry: &KeyBackupEntry, prefix: &str, long_id: &str) -> Option<Us
 /// Returns the first due messages that fit in one request, and whether more may be due.
 pub(super) fn next_upload(store: &mut dyn Store) -> Result<(Vec<MessageEntry>, bool), StoreError> {
     let due = store.marked(KeyBackupMark::Due, BATCH_ENTRIES_MAX)?;
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for id in due {
         let Some(message) = timeline::message(store, id)? else { continue };
         let body = message.body.map(|body| frames::MessageBody { sealed: None, ..body });

@@ -154,8 +154,10 @@ impl BackupKey {
         nonce: [u8; NONCE_BYTES],
         plaintext: &[u8],
     ) -> Vec<u8> {
-        let (provider, aad) = (OpenMlsRustCrypto::default(), format!("{user}\0{entry_id}"));
-        let (cipher, key) = (AeadType::Aes256Gcm, &self.encryption);
+        let provider = OpenMlsRustCrypto::default();
+        let aad = format!("{user}\0{entry_id}");
+        let cipher = AeadType::Aes256Gcm;
+        let key = &self.encryption;
         let ciphertext =
             provider.crypto().aead_encrypt(cipher, key, plaintext, &nonce, aad.as_bytes());
         let ciphertext = ciphertext.expect("the RustCrypto provider supports AES-256-GCM");
@@ -165,8 +167,10 @@ impl BackupKey {
     /// Returns `None` if `data` was not encrypted with this key for this user and entry id.
     pub(crate) fn decrypt(&self, user: &UserId, entry_id: &str, data: &[u8]) -> Option<Vec<u8>> {
         let (nonce, ciphertext) = data.split_at_checked(NONCE_BYTES)?;
-        let (provider, aad) = (OpenMlsRustCrypto::default(), format!("{user}\0{entry_id}"));
-        let (cipher, key) = (AeadType::Aes256Gcm, &self.encryption);
+        let provider = OpenMlsRustCrypto::default();
+        let aad = format!("{user}\0{entry_id}");
+        let cipher = AeadType::Aes256Gcm;
+        let key = &self.encryption;
         provider.crypto().aead_decrypt(cipher, key, ciphertext, nonce, aad.as_bytes()).ok()
     }
 }
@@ -174,7 +178,8 @@ impl BackupKey {
 /// HKDF-SHA256 (RFC 5869) with an empty salt.
 fn hkdf<const N: usize>(secret: &[u8], info: &[u8]) -> [u8; N] {
     let provider = OpenMlsRustCrypto::default();
-    let (crypto, hash) = (provider.crypto(), HashType::Sha2_256);
+    let crypto = provider.crypto();
+    let hash = HashType::Sha2_256;
     let extracted = crypto.hkdf_extract(hash, &[], secret);
     let expanded = extracted.and_then(|key| crypto.hkdf_expand(hash, key.as_slice(), info, N));
     let expanded = expanded.expect("the RustCrypto provider supports HKDF-SHA256");

@@ -206,7 +206,8 @@ impl BackupSync<'_> {
     async fn upload_messages(&self) -> Result<(), KeyBackupError> {
         loop {
             let (batch, has_more) = self.client.query_store(entries::next_upload).await?;
-            let (mut put, mut ids) = (Vec::new(), Vec::new());
+            let mut put = Vec::new();
+            let mut ids = Vec::new();
             for (id, content) in batch {
                 let entry_id = message_entry_id(id);
                 put.push(entries::encrypt(&self.key, &self.client.user, entry_id, &content));
@@ -229,7 +230,8 @@ impl BackupSync<'_> {
             self.clear_marks(ids, KeyBackupMark::Deleted).await?;
         }
         for last in self.marked(KeyBackupMark::Expired).await? {
-            let (prefix, end) = (conversation_prefix(last.conversation), message_entry_id(last));
+            let prefix = conversation_prefix(last.conversation);
+            let end = message_entry_id(last);
             let mut after = Some(String::new());
             while let Some(position) = after {
                 let page = self.list(&prefix, &position, BATCH_ENTRIES_MAX).await?;

@@ -49,7 +49,8 @@ fn recovery_key_matches_the_test_vector() {
     for typed in [VECTOR, " ooOg 40r4 0m30e209 l85g-r38e-Iw8i-24gk "] {
         assert_eq!(typed.parse::<RecoveryKey>(), Ok(key.clone()), "{typed}");
     }
-    let (too_long, with_u) = (format!("{VECTOR}0"), VECTOR.replace('K', "U"));
+    let too_long = format!("{VECTOR}0");
+    let with_u = VECTOR.replace('K', "U");
     for invalid in ["", &VECTOR[1..], too_long.as_str(), with_u.as_str()] {
         assert_eq!(invalid.parse::<RecoveryKey>(), Err(KeyBackupError::InvalidKey), "{invalid}");
     }
@@ -59,7 +60,8 @@ fn recovery_key_matches_the_test_vector() {
 #[test]
 fn entry_opens_only_with_its_key_user_and_id_and_if_undamaged() {
     let [key, other] = [1, 2].map(|byte| BackupKey::derive(&RecoveryKey([byte; 20])));
-    let (anna, hello) = (user("anna"), content(1, "hello"));
+    let anna = user("anna");
+    let hello = content(1, "hello");
     let entry = entries::encrypt(&key, &anna, message_entry_id(id(1)), &hello);
     assert_eq!(entries::decrypt_message(&key, &anna, &entry), Some((id(1), hello)));
     assert_eq!(entries::decrypt_message(&other, &anna, &entry), None);

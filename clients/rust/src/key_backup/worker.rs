@@ -77,7 +77,8 @@ impl KeyBackupSignals {
 
 /// Starts the task. It ends with the client's task, and keeps that alive only during a round.
 pub(crate) fn spawn_worker(client: &Client) {
-    let (commands, mut credentials) = (client.commands.downgrade(), client.watch_credentials());
+    let commands = client.commands.downgrade();
+    let mut credentials = client.watch_credentials();
     let mut detached = client.clone();
     detached.commands = mpsc::channel(1).0;
     tokio::spawn(async move {
@@ -93,12 +94,14 @@ pub(crate) fn spawn_worker(client: &Client) {
 /// `detached` is a handle without a channel to the client's task.
 async fn run(detached: Client, commands: mpsc::WeakSender<Command>) {
     let signals = &detached.backup;
-    let (mut download_at, mut interval, mut retry_delay) =
-        (Instant::now(), INTERVAL_MIN, INTERVAL_MIN);
+    let mut download_at = Instant::now();
+    let mut interval = INTERVAL_MIN;
+    let mut retry_delay = INTERVAL_MIN;
     loop {
         sleep(BATCH_DELAY).await;
         if signals.wants_download.swap(false, Ordering::Relaxed) {
-            (download_at, interval) = (Instant::now(), INTERVAL_MIN);
+            download_at = Instant::now();
+            interval = INTERVAL_MIN;
         }
         let download = download_at <= Instant::now();
         let result = {

@@ -31,7 +31,8 @@ impl FuzzFixture {
             device.renew_package()?;
             Ok::<_, KeysError>(device)
         };
-        let (peer, device) = (device("anna", 1)?, device("ben", 2)?);
+        let peer = device("anna", 1)?;
+        let device = device("ben", 2)?;
         let id = ConversationId::direct(&peer.identity().user, &device.identity().user);
         let package = device.key_package().expect("the package was just generated").to_vec();
         let peer_store = KeyStore::default();

@@ -328,7 +328,8 @@ impl OpenMlsGroup {
         let own = self.mls.export_group_info(crypto, device.signer(), true);
         let own = parse_group_info(&serialize_message(own.map_err(KeysError::failed)?)?)?;
         let info = parse_group_info(group_info)?;
-        let (context, extensions) = (info.group_context(), info.extensions());
+        let context = info.group_context();
+        let extensions = info.extensions();
         let is_same = context == own.group_context()
             && extensions.ratchet_tree() == own.extensions().ratchet_tree()
             && extensions.external_pub() == own.extensions().external_pub();

@@ -462,7 +462,8 @@ impl MlsGroupState {
         group.merge_pending_commit(&self.key_store)?;
         let epoch = group.epoch();
         if self.metadata.membership != MembershipState::Joined {
-            (self.metadata.membership, self.metadata.since) = (MembershipState::Joined, epoch);
+            self.metadata.membership = MembershipState::Joined;
+            self.metadata.since = epoch;
         }
         self.metadata.reset_in = None;
         self.drop_retired(epoch);
@@ -691,7 +692,8 @@ impl MlsGroupState {
             ..Body::default()
         };
         let content = relations::outgoing_content(body);
-        let (silent, content) = (content.relation.is_some(), content.encode_to_vec());
+        let silent = content.relation.is_some();
+        let content = content.encode_to_vec();
         let group = self.group.as_mut().expect("a member device has a group");
         let epoch = Epoch(group.epoch());
         let aad = message_id.as_str().as_bytes();

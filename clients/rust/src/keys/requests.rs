@@ -123,16 +123,19 @@ impl PendingKeyWork {
     }
 
     pub(super) fn give_up(&mut self, now: Duration) {
-        (self.given_up, self.not_before) = (true, now + REFUSED_RETRY_DELAY);
+        self.given_up = true;
+        self.not_before = now + REFUSED_RETRY_DELAY;
     }
 
     /// Makes the work due immediately, even after a refusal.
     pub(super) fn retry_now(&mut self) {
-        (self.given_up, self.not_before) = (false, Duration::ZERO);
+        self.given_up = false;
+        self.not_before = Duration::ZERO;
     }
 
     fn record_success(&mut self) {
-        (self.in_flight, self.attempts) = (false, 0);
+        self.in_flight = false;
+        self.attempts = 0;
     }
 
     fn record_failure(&mut self, now: Duration) {
@@ -162,7 +165,8 @@ impl Keyring {
                 Some(request) => {
                     let as_of = self.groups.get(&id).map_or(0, MlsGroupState::last_change);
                     let work = self.pending_work.entry(id).or_default();
-                    (work.in_flight, work.change_at_request) = (true, as_of);
+                    work.in_flight = true;
+                    work.change_at_request = as_of;
                     return Some(request);
                 }
                 // Nothing to do. The next activity in the conversation creates a new entry.
@@ -180,7 +184,8 @@ impl Keyring {
     }
 
     fn needed_request(&self, id: ConversationId) -> Option<KeyRequest> {
-        let (state, work) = (self.groups.get(&id)?, self.pending_work.get(&id)?);
+        let state = self.groups.get(&id)?;
+        let work = self.pending_work.get(&id)?;
         match state.membership() {
             MembershipState::NotJoined if state.needs_reset() => {
                 Some(KeyRequest::FetchRoster(id, state.recipient(), PackageSelection::AllMembers))
@@ -343,7 +348,8 @@ impl Keyring {
         let state = self.groups.get_mut(&id).expect("inserted above");
         let work = self.pending_work.entry(id).or_default();
         let device = &self.device;
-        let (mut published, mut valid_packages) = (BTreeMap::new(), Vec::new());
+        let mut published = BTreeMap::new();
+        let mut valid_packages = Vec::new();
         for (publisher, package) in packages {
             // Ignore a key package whose credential names a device other than its publisher.
             let Some((identity, key)) =

@@ -34,7 +34,8 @@ fn all_devices_of_both_users_decrypt_each_others_messages() {
 #[test]
 fn concurrent_group_creation_loses_no_message() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     world.publish_packages();
     for device in [anna, ben] {
         world.enable_encryption(device);
@@ -50,7 +51,8 @@ fn concurrent_group_creation_loses_no_message() {
 #[test]
 fn removed_member_cannot_decrypt_later_messages() {
     let mut world = Simulation::group(&["anna", "ben", "eve"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     let eve = world.add_device("eve");
     world.enable_encryption(anna);
     world.enqueue(anna, "all of us");
@@ -172,8 +174,9 @@ fn device_that_joins_a_large_group_during_a_roster_request_stays() {
 #[test]
 fn signed_out_device_is_removed_by_the_next_commit() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben, stolen) =
-        (world.add_device("anna"), world.add_device("ben"), world.add_device("anna"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
+    let stolen = world.add_device("anna");
     world.enable_encryption(anna);
     world.enqueue(ben, "hello");
     world.run_until_idle();
@@ -213,7 +216,8 @@ fn second_removal_during_a_rekey_excludes_both_members() {
 #[test]
 fn new_device_joins_externally_and_cannot_read_earlier_messages() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     world.enable_encryption(anna);
     world.enqueue(anna, "before");
     world.run_until_idle();
@@ -230,7 +234,8 @@ fn new_device_joins_externally_and_cannot_read_earlier_messages() {
 #[test]
 fn replayed_misattributed_and_plaintext_messages_are_rejected() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     world.enable_encryption(anna);
     world.enqueue(anna, "yes");
     world.run_until_idle();
@@ -316,7 +321,8 @@ fn invalid_handshake_is_blamed_and_group_resets_without_message_loss() {
 #[test]
 fn non_member_device_resets_group_after_invalid_first_handshake() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     world.enable_encryption(anna);
     world.send_tampered(anna, |handshake, _| flip_last_bit(&mut handshake.group_info));
     // Ben learns of the group from the cluster, before he receives the handshake.
@@ -346,7 +352,8 @@ fn group_is_not_created_if_no_other_member_has_a_key_package() {
 #[test]
 fn resent_message_is_encrypted_only_once() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     world.enable_encryption(anna);
     world.run_until_idle();
     world.enqueue(anna, "once");
@@ -364,7 +371,8 @@ fn resent_message_is_encrypted_only_once() {
 #[test]
 fn unacknowledged_plaintext_message_is_not_resent_encrypted() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let ben = world.add_device("ben");
     world.publish_packages();
     world.enqueue(ben, "before there were keys");
     world.serve_request(ben);
@@ -387,7 +395,8 @@ fn unacknowledged_plaintext_message_is_not_resent_encrypted() {
 #[test]
 fn only_the_asset_path_of_an_attachment_stays_in_plaintext() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let (anna, _ben) = (world.add_device("anna"), world.add_device("ben"));
+    let anna = world.add_device("anna");
+    let _ben = world.add_device("ben");
     world.enable_encryption(anna);
     world.run_until_idle();
     let path = "/v1.0/asset/30313233343536373839616263646566";

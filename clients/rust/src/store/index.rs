@@ -74,8 +74,10 @@ pub(super) fn write<T: MessageTable>(
     if target.as_ref().is_some_and(is_deleted) || (was_relation && is_deleted(&new)) {
         relations::erase(&mut new);
     }
-    let (before, after) = (old.and_then(initial_mark), initial_mark(&new));
-    let (target_seq, deleted) = (relations::target_seq(&new), is_deleted(&new));
+    let before = old.and_then(initial_mark);
+    let after = initial_mark(&new);
+    let target_seq = relations::target_seq(&new);
+    let deleted = is_deleted(&new);
     table.put(id, new)?;
     match after {
         _ if before == after => return Ok(()),

@@ -100,7 +100,8 @@ impl Store for MemoryStore {
         let mut heads = BTreeMap::new();
         for ((conversation, seq), message) in &state.messages {
             if !message.chain.is_empty() {
-                let (conversation, seq) = (*conversation, Seq(*seq));
+                let conversation = *conversation;
+                let seq = Seq(*seq);
                 let head = ChainHead { conversation, seq, chain: message.chain.clone() };
                 heads.insert(conversation, head);
             }
@@ -186,7 +187,8 @@ impl MemoryState {
     fn apply_record(&mut self, record: &Record) -> Option<ConversationId> {
         match record {
             Record::Queued { ticket, conversation, request } => {
-                let (ticket, conversation) = (*ticket, *conversation);
+                let ticket = *ticket;
+                let conversation = *conversation;
                 let send = OutboxMessage { ticket, conversation, request: (**request).clone() };
                 self.outbox.insert(ticket, send);
                 self.last_ticket = self.last_ticket.max(ticket);

@@ -175,7 +175,8 @@ fn apply_reaction(state: &mut MessageState, change: &frames::Change, text: &str)
     }
     state.reactions.retain(|reaction| reaction.user != change.by);
     if !text.is_empty() {
-        let (user, text) = (change.by.clone(), text.to_owned());
+        let user = change.by.clone();
+        let text = text.to_owned();
         state.reactions.push(frames::Reaction { user, text, change: change.number });
     }
 }

@@ -69,8 +69,11 @@ fn reacted(seq: u64, reaction: &str) -> Kind {
 }
 
 fn receipt(seq: u64, id: &str, order: u64) -> Box<SendReceipt> {
-    let (conversation, message_id) = (direct_with("ben"), MessageId::parse(id).expect("valid"));
-    let (seq, at, order) = (Seq(seq), Timestamp(seq * 1000), OrderNumber(order));
+    let conversation = direct_with("ben");
+    let message_id = MessageId::parse(id).expect("valid");
+    let at = Timestamp(seq * 1000);
+    let seq = Seq(seq);
+    let order = OrderNumber(order);
     Box::new(SendReceipt { conversation, seq, at, message_id, order })
 }
 
@@ -540,8 +543,10 @@ mod file {
             body: Some(encryption_status::decrypted_body(1, body)),
             ..message(2, "two")
         };
-        let (name, value) = (b"key".to_vec(), Some(b"used".to_vec()));
-        let (conversation, next) = (direct_with("ben"), Some(3));
+        let name = b"key".to_vec();
+        let value = Some(b"used".to_vec());
+        let conversation = direct_with("ben");
+        let next = Some(3);
         commit_durably(
             &mut store,
             &[

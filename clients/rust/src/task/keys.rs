@@ -74,7 +74,8 @@ pub(super) struct KeyRequestSet {
 
 impl KeyRequestSet {
     pub(super) fn start(&mut self, id: u64, request: KeyRequest, credentials: &Credentials) {
-        let (rest, credentials) = (self.rest.clone(), credentials.clone());
+        let rest = self.rest.clone();
+        let credentials = credentials.clone();
         self.in_flight.push(Box::pin(async move {
             let response = match rest {
                 Some(rest) => rest.execute_key_request(&credentials, request).await,
@@ -188,7 +189,8 @@ impl ClientTask {
     pub(super) async fn restore_decrypted_page(&mut self, messages: &mut [frames::Message]) {
         let (Some(first), Some(last)) = (messages.first(), messages.last()) else { return };
         let Ok(conversation) = ConversationId::from_bytes(&first.conversation) else { return };
-        let (first, last) = (Seq(first.seq), Seq(last.seq));
+        let first = Seq(first.seq);
+        let last = Seq(last.seq);
         for message in messages.iter_mut() {
             if EncryptionStatus::of(message) == EncryptionStatus::Plaintext && !is_deleted(message)
             {

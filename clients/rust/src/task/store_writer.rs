@@ -85,7 +85,9 @@ impl StoreWriter {
         if let (true, ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable }) =
             (self.enabled, event)
         {
-            let (conversation, delivered, read) = (*conversation, *delivered, *read);
+            let conversation = *conversation;
+            let delivered = *delivered;
+            let read = *read;
             let unreadable = unreadable.clone();
             self.received.push(Record::DeliveryStatus {
                 conversation,

@@ -21,7 +21,8 @@ impl Checker for ChangesChecker {
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let history = indexed.history;
         let mut findings = Findings::default();
-        let (requests, replicas) = (collect_requests(history), collect_replicas(history));
+        let requests = collect_requests(history);
+        let replicas = collect_replicas(history);
         for ((conv, _), replica) in &replicas {
             replica.check_requested(&mut findings, ConversationRef(*conv), &requests);
             replica.check_contents(&mut findings, ConversationRef(*conv));

@@ -79,7 +79,8 @@ impl Checker for PlacementChecker {
 
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let history = indexed.history;
-        let (mut findings, mut owners) = (Findings::default(), FirstValues::new());
+        let mut findings = Findings::default();
+        let mut owners = FirstValues::new();
         for op in &history.ops {
             let OpValue::Owner { conv, shard, epoch } = op.value else { continue };
             let conflicting_op = owners.conflicting_op((conv, epoch), shard, op.index);
@@ -101,7 +102,8 @@ impl Checker for DigestChecker {
 
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let history = indexed.history;
-        let (mut findings, mut digests) = (Findings::default(), FirstValues::new());
+        let mut findings = Findings::default();
+        let mut digests = FirstValues::new();
         for op in &history.ops {
             let OpValue::Digest { shard, index, digest, .. } = op.value else { continue };
             let conflicting_op = digests.conflicting_op((shard, index), digest, op.index);

@@ -51,7 +51,8 @@ struct DeliveryProgress {
 
 impl DeliveryProgress {
     fn mark_delivered(&mut self, seq: u64) {
-        let (word, bit) = ((seq / 64) as usize, seq % 64);
+        let word = (seq / 64) as usize;
+        let bit = seq % 64;
         if self.delivered.len() <= word {
             self.delivered.resize(word + 1, 0);
         }
@@ -72,7 +73,9 @@ impl DeliveryProgress {
                 self.other_connections.iter().position(|(other, ..)| *other == connection);
             let (_, last, op) = position
                 .map_or((connection, 0, 0), |index| self.other_connections.swap_remove(index));
-            (self.connection, self.last, self.last_op) = (connection, last, op);
+            self.connection = connection;
+            self.last = last;
+            self.last_op = op;
         }
         (self.last, self.last_op)
     }
@@ -152,7 +155,8 @@ impl<'h> DeliveryState<'h> {
         let repeated = progress.was_delivered(seq);
         let start_is_known = starts_at_one || progress.first != 0 || progress.confirmed != 0;
         let from = if last != 0 { last } else { progress.confirmed };
-        (progress.last, progress.last_op) = (seq.max(last), op.index as u32);
+        progress.last = seq.max(last);
+        progress.last_op = op.index as u32;
         progress.first = if progress.first == 0 { seq } else { progress.first };
         progress.mark_delivered(seq);
         if last != 0 && seq <= last {
@@ -188,7 +192,8 @@ impl<'h> DeliveryState<'h> {
         if readable {
             self.progress_mut(conv, device).last_readable = (seq, op.index as u32);
         }
-        let (user, membership) = (self.history.names.user_of(device), self.memberships.get(conv));
+        let user = self.history.names.user_of(device);
+        let membership = self.memberships.get(conv);
         let is_removal_between = |change: &MembershipChange| {
             !change.is_join && change.seq_min < seq && change.seq_max >= last_readable
         };

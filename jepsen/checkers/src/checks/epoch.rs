@@ -133,7 +133,8 @@ fn check_message_epochs(
 ) -> (u64, u64) {
     let commit_seqs = locate_commits(indexed, epochs);
     let mut removed_epochs = IntMap::<u32, Vec<(u64, u64)>>::default();
-    let (mut checked, mut skipped) = (0, 0);
+    let mut checked = 0;
+    let mut skipped = 0;
     for op in &indexed.history.ops {
         let OpValue::MessageEpoch { conv, seq, epoch } = op.value else { continue };
         let Some(Some(commit_seqs)) = commit_seqs.get(&conv.0) else {

@@ -284,7 +284,8 @@ fn report_loss(
     loss: Option<LossRun>,
 ) {
     let Some(loss) = loss else { return };
-    let (first, last) = (loss.seqs[0], loss.seqs[loss.seqs.len() - 1]);
+    let first = loss.seqs[0];
+    let last = loss.seqs[loss.seqs.len() - 1];
     findings.report(|| {
         let description = format!(
             "{}: {} acknowledged messages (seq {first} to {last}) are missing from their seqs \

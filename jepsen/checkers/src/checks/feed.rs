@@ -21,7 +21,8 @@ impl Checker for FeedChecker {
         // For each conversation, the highest seq that the consumer has seen.
         let mut seen = IntMap::<u32, u64>::default();
         // The acknowledgements not checked yet, and how many of them precede the latest request.
-        let (mut acknowledged, mut before_poll) = (VecDeque::new(), 0);
+        let mut acknowledged = VecDeque::new();
+        let mut before_poll = 0;
         for op in &indexed.history.ops {
             match op.value {
                 OpValue::Send { conv, seq, .. } if op.kind == OpKind::Ok => {

@@ -139,8 +139,8 @@ impl InboxState<'_> {
                 .filter(|observed| self.history.names.user_of(observed.entry.from) != user)
                 .count() as u64
         };
-        let (mut min_unread, mut max_unread) =
-            (count_unread(requested), count_unread(acknowledged));
+        let mut min_unread = count_unread(requested);
+        let mut max_unread = count_unread(acknowledged);
         if entry.is_unread_capped {
             let last_unscanned = entry.last_seq.saturating_sub(SCAN_MAX);
             self.findings.check(max_unread > UNREAD_MAX || acknowledged < last_unscanned, || {

@@ -114,7 +114,8 @@ fn check_contiguous(
         Violation::new(description, [op.index]).in_conversation(conv, [after, first.seq])
     });
     for pair in entries.windows(2) {
-        let (previous, next) = (pair[0].seq, pair[1].seq);
+        let previous = pair[0].seq;
+        let next = pair[1].seq;
         findings.check(next == previous + 1, || {
             let description = if next > previous {
                 "hole: a page skips a seq"

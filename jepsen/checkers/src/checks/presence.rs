@@ -43,7 +43,8 @@ impl Checker for PresenceChecker {
                     } else {
                         connections.open.saturating_sub(1)
                     };
-                    (connections.changed_at, connections.op) = (op.time, op.index);
+                    connections.changed_at = op.time;
+                    connections.op = op.index;
                 }
                 OpValue::Fault { ref name, phase, .. } => {
                     last_fault_at = op.time;
@@ -85,7 +86,8 @@ mod tests {
 
     fn outcome_when_reported_offline(heals: bool) -> Outcome {
         let recorder = Recorder::new();
-        let (device, user) = (recorder.device("alice", "1"), recorder.user("alice"));
+        let device = recorder.device("alice", "1");
+        let user = recorder.user("alice");
         recorder.record_observation(1, 1, OpValue::Connect { device, connection: 1 });
         recorder.record_fault(2, "isolate", "", FaultPhase::Install, true);
         recorder.record_fault(3, "isolate", "", FaultPhase::Installed, true);

@@ -59,10 +59,12 @@ struct ReceiptMarks {
 impl ReceiptMarks {
     fn advance(&mut self, seq: u64, read: bool, op: u32) {
         if seq > self.delivered {
-            (self.delivered, self.delivered_op) = (seq, op);
+            self.delivered = seq;
+            self.delivered_op = op;
         }
         if read && seq > self.read {
-            (self.read, self.read_op) = (seq, op);
+            self.read = seq;
+            self.read_op = op;
         }
     }
 }
@@ -322,7 +324,8 @@ impl ReceiptState<'_> {
     /// messages that all other members had confirmed. Skips conversations whose membership changed,
     /// because that changes which members a receipt depends on.
     fn finish(&mut self) {
-        let (logs, memberships) = (self.logs, self.memberships);
+        let logs = self.logs;
+        let memberships = self.memberships;
         for conv in logs.conversations().filter(|conv| memberships.get(*conv).is_unchanged()) {
             for user in memberships.get(conv).initial_members.iter().flatten() {
                 let (delivered, read) = self.confirmed_by_others(conv, *user);
@@ -344,7 +347,8 @@ impl ReceiptState<'_> {
     ) {
         let own = |seq| self.logs.get(conv, seq).filter(|observed| observed.entry.from == device);
         let Some(last) = (1..=confirmed).rev().find_map(own) else { return };
-        let (seq, op) = (last.entry.seq, u64::from(last.op));
+        let seq = last.entry.seq;
+        let op = u64::from(last.op);
         self.findings.check(notified >= seq, || {
             let description =
                 "undelivered-receipt: a sender was never notified of what all other members confirmed";

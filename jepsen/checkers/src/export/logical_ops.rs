@@ -117,7 +117,8 @@ pub(super) fn read_ops<'h>(
             _ => continue,
         };
         let observed_messages = numbers.number_all(conv, entries);
-        let (completed_at, kind) = (Some(op.time), OpKind::Ok);
+        let completed_at = Some(op.time);
+        let kind = OpKind::Ok;
         logical_ops.push(LogicalOp {
             conv,
             invoked_at,
@@ -155,7 +156,8 @@ pub(super) fn fill_prefix(
         .collect::<Option<Vec<u64>>>();
     let Some(mut full_list) = prefix else { return false };
     full_list.append(&mut logical_op.observed_messages);
-    (logical_op.after, logical_op.observed_messages) = (0, full_list);
+    logical_op.after = 0;
+    logical_op.observed_messages = full_list;
     true
 }
 

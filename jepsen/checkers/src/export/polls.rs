@@ -85,7 +85,8 @@ impl<'h> Consumers<'h> {
         device: DeviceRef,
         mut seqs: Range<u64>,
     ) -> bool {
-        let (user, membership) = (self.history.names.user_of(device), self.memberships.get(conv));
+        let user = self.history.names.user_of(device);
+        let membership = self.memberships.get(conv);
         seqs.any(|seq| !membership.must_receive(user, seq))
     }
 }

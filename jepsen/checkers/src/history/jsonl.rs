@@ -112,8 +112,10 @@ fn check_conversation(text: &str, names: &Interner) -> Result<(), String> {
 impl History {
     /// Reads a history from JSON lines. Empty lines are skipped.
     pub fn read(mut reader: impl BufRead) -> Result<History, HistoryError> {
-        let (mut ops, mut names) = (Vec::new(), Interner::default());
-        let (mut text, mut line) = (String::new(), 0);
+        let mut ops = Vec::new();
+        let mut names = Interner::default();
+        let mut text = String::new();
+        let mut line = 0;
         loop {
             text.clear();
             if reader.read_line(&mut text)? == 0 {
@@ -178,10 +180,13 @@ mod tests {
 
     #[test]
     fn history_written_in_batches_keeps_its_ids() {
-        let (recorder, mut file) = (Recorder::new(), Vec::new());
-        let (mut writer, mut all_ops) = (HistoryWriter::new(&mut file), Vec::new());
+        let recorder = Recorder::new();
+        let mut file = Vec::new();
+        let mut writer = HistoryWriter::new(&mut file);
+        let mut all_ops = Vec::new();
         for (observed, observer) in [("bob", "alice"), ("dave", "carol")] {
-            let (user, observer) = (recorder.user(observed), recorder.device(observer, "1"));
+            let user = recorder.user(observed);
+            let observer = recorder.device(observer, "1");
             let presence = OpValue::Presence { observer, user, online: true };
             recorder.record(1, 1, OpKind::Ok, (1, OpTransport::WebTransport), presence);
             recorder.record_observation(1, 1, OpValue::FeedPoll);
@@ -199,7 +204,8 @@ mod tests {
 
     #[test]
     fn undefined_conversation_is_rejected() {
-        let (recorder, mut file) = (Recorder::new(), Vec::new());
+        let recorder = Recorder::new();
+        let mut file = Vec::new();
         let conv = crate::ConversationRef(0);
         recorder.record_observation(1, 1, OpValue::FeedMessage { conv, seq: 1 });
         recorder.finish().write(&mut file).expect("writing to a Vec cannot fail");

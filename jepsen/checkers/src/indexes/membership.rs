@@ -87,7 +87,8 @@ impl Memberships {
         if membership.initial_members.is_none() && op.kind != OpKind::Invoke {
             membership.initial_members = Some(members.clone());
             membership.created_at = history.invoked_at(op);
-            (membership.direct, membership.history_visible) = (*direct, *history_visible);
+            membership.direct = *direct;
+            membership.history_visible = *history_visible;
         }
     }
 

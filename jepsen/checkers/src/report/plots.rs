@@ -101,7 +101,8 @@ pub(super) fn latency(history: &History) -> String {
             .map(|(index, times)| (bucket_midpoint(index, end_time), quantile(times, fraction)))
             .collect()
     };
-    let (p50, p99) = (line(0.5), line(0.99));
+    let p50 = line(0.5);
+    let p99 = line(0.99);
     let max_latency = p99.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let mut chart = Chart::new("send latency", HEIGHT, end_time, (max_latency, "ms"));
     draw_fault_bands(history, &mut chart);

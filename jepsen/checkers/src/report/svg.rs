@@ -24,8 +24,8 @@ impl Chart {
         time_max: u64,
         (value_max, unit): (f64, &str),
     ) -> Chart {
-        let (time_max, value_max) =
-            (time_max.max(1), if value_max > 0.0 { value_max } else { 1.0 });
+        let time_max = time_max.max(1);
+        let value_max = if value_max > 0.0 { value_max } else { 1.0 };
         let mut chart = Chart { svg: String::new(), height, time_max, value_max };
         let _ = write!(
             chart.svg,
@@ -53,7 +53,8 @@ impl Chart {
     fn draw_time_axis(&mut self) {
         for tick in 0..=5u64 {
             let time = self.time_max / 5 * tick;
-            let (x, y) = (self.x(time), self.height - 6.0);
+            let x = self.x(time);
+            let y = self.height - 6.0;
             let seconds = time as f64 / 1e9;
             let _ = write!(
                 self.svg,
@@ -73,7 +74,8 @@ impl Chart {
 
     /// Draws a full-height band with `name` as its tooltip.
     pub(super) fn band(&mut self, from: u64, to: u64, name: &str) {
-        let (left, right) = (self.x(from), self.x(to));
+        let left = self.x(from);
+        let right = self.x(to);
         let _ = write!(
             self.svg,
             "<rect x=\"{left:.1}\" y=\"{TOP}\" width=\"{:.1}\" height=\"{:.1}\" fill=\"#d1242f\" fill-opacity=\".13\"><title>{}</title></rect>",
@@ -97,7 +99,8 @@ impl Chart {
 
     /// Draws a bar in a row, counted from the top, with `text` as its tooltip.
     pub(super) fn bar(&mut self, row: usize, (from, to): (u64, u64), colour: &str, text: &str) {
-        let (left, right) = (self.x(from), self.x(to));
+        let left = self.x(from);
+        let right = self.x(to);
         let y = TOP + row as f64 * ROW_HEIGHT;
         let _ = write!(
             self.svg,

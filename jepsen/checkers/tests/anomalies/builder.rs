@@ -125,7 +125,10 @@ impl HistoryBuilder {
 
     pub(crate) fn change_members(&mut self, conv: &str, by: &str, add: &[&str], remove: &[&str]) {
         let users = |names: &[&str]| names.iter().map(|name| self.user(name)).collect();
-        let (conv, by, add, remove) = (self.conv(conv), self.device(by), users(add), users(remove));
+        let conv = self.conv(conv);
+        let by = self.device(by);
+        let add = users(add);
+        let remove = users(remove);
         let value = OpValue::ChangeMembers { conv, by, add, remove, at_seq: None, error: None };
         self.request(value.clone(), OpKind::Ok, value);
     }
@@ -321,7 +324,9 @@ impl HistoryBuilder {
         head: Option<u64>,
         level: ReadLevel,
     ) {
-        let (conv, device, error) = (self.conv(conv), self.device(device), None);
+        let conv = self.conv(conv);
+        let device = self.device(device);
+        let error = None;
         let invocation =
             OpValue::Read { conv, device, level, after, entries: Vec::new(), head: None, error };
         self.request(
@@ -359,7 +364,8 @@ impl HistoryBuilder {
         kind: OpKind,
         number: u64,
     ) {
-        let (conv, device) = (self.conv(conv), self.device(device));
+        let conv = self.conv(conv);
+        let device = self.device(device);
         let value = |number| OpValue::Change { conv, device, hash, number, error: None };
         self.request(value(0), kind, value(number));
     }
@@ -406,7 +412,8 @@ impl HistoryBuilder {
         kind: OpKind,
         at_seq: Option<u64>,
     ) {
-        let (conv, device) = (self.conv(conv), self.device(device));
+        let conv = self.conv(conv);
+        let device = self.device(device);
         let invocation =
             OpValue::KeyCommit { conv, device, epoch, hash, at_seq: None, stale: false };
         self.request(

@@ -25,7 +25,8 @@ impl ExternalClient {
     /// Sends bursts to one conversation until the run stops.
     pub(crate) async fn pipelined_send_loop(self: Arc<Self>, chat_index: usize) {
         let shared = &self.shared;
-        let (chat, mut number) = (shared.population.actors[self.actor].chats[chat_index], 0);
+        let chat = shared.population.actors[self.actor].chats[chat_index];
+        let mut number = 0;
         let mut in_flight = JoinSet::new();
         while !shared.is_stopping() {
             if self.outgoing.lock().is_none() {

@@ -32,7 +32,8 @@ impl Fault for BlockedPort {
     }
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
-        let (victim, probe) = (self.victim.ok_or("the fault is not installed")?, cluster.probe());
+        let victim = self.victim.ok_or("the fault is not installed")?;
+        let probe = cluster.probe();
         let mut others = cluster.all_nodes().into_iter().filter(|node| *node != victim);
         if !others.any(|other| probe.considers_alive(other, victim) == Some(false)) {
             return Err(format!("n{victim} is not yet considered dead"));

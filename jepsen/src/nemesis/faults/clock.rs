@@ -53,15 +53,17 @@ impl ClockFault {
             ClockFaultKind::Ahead => settings.wall_offset_ns = jump * SECOND_NS,
             ClockFaultKind::Behind => settings.wall_offset_ns = -jump * SECOND_NS,
             ClockFaultKind::Strobe => {
-                (settings.wall_strobe_ns, settings.strobe_period_ns) =
-                    (STROBE_NS, STROBE_PERIOD_NS);
+                settings.wall_strobe_ns = STROBE_NS;
+                settings.strobe_period_ns = STROBE_PERIOD_NS;
             }
             ClockFaultKind::Drift => {
                 let sign = if rng.chance(500) { 1 } else { -1 };
-                (settings.wall_drift_ppm, settings.drift_from_ns) = (sign * WALL_DRIFT_PPM, now);
+                settings.wall_drift_ppm = sign * WALL_DRIFT_PPM;
+                settings.drift_from_ns = now;
             }
             ClockFaultKind::MonotonicDrift => {
-                (settings.mono_drift_ppm, settings.drift_from_ns) = (MONO_DRIFT_PPM, now);
+                settings.mono_drift_ppm = MONO_DRIFT_PPM;
+                settings.drift_from_ns = now;
             }
         }
         match self.kind {
@@ -125,10 +127,12 @@ impl Fault for ClockFault {
                     shim.update(|settings| settings.wall_offset_ns = 0)?
                 }
                 ClockFaultKind::Strobe => shim.update(|settings| {
-                    (settings.wall_strobe_ns, settings.strobe_period_ns) = (0, 0);
+                    settings.wall_strobe_ns = 0;
+                    settings.strobe_period_ns = 0;
                 })?,
                 ClockFaultKind::Drift => shim.update(|settings| {
-                    (settings.wall_drift_ppm, settings.drift_from_ns) = (0, 0);
+                    settings.wall_drift_ppm = 0;
+                    settings.drift_from_ns = 0;
                 })?,
                 ClockFaultKind::MonotonicDrift => shim.stop_drift()?,
             }

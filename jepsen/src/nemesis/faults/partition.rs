@@ -191,7 +191,8 @@ impl Fault for PartitionFault {
                     .filter(|other| probe.considers_alive(**other, *victim) == Some(alive));
                 reporting.copied().collect::<Vec<u8>>()
             };
-            let (report_alive, report_dead) = (reporting(true), reporting(false));
+            let report_alive = reporting(true);
+            let report_dead = reporting(false);
             if !report_alive.is_empty() || report_dead.is_empty() {
                 return Err(format!("n{victim} is not yet considered dead"));
             }

@@ -105,18 +105,21 @@ fn add_nodes(cluster: &mut Cluster) -> Result<Vec<u8>, HarnessError> {
 
 /// Waits until no move is left, and the nodes run as many replicas as the shards should have.
 fn wait_until_balanced(cluster: &mut Cluster) -> Result<(), HarnessError> {
-    let (probe, nodes) = (cluster.probe(), cluster.all_nodes());
+    let probe = cluster.probe();
+    let nodes = cluster.all_nodes();
     wait_for(&format!("{} are ready and no move is left", format_nodes(&nodes)), || {
         let is_ready = nodes.iter().all(|node| probe.is_ready(*node));
         (is_ready && cluster.check_healthy().ok()?).then_some(())
     })?;
     let replication = usize::from(cluster.plan().replication).min(nodes.len());
     wait_for(&format!("each shard runs on {replication} nodes"), || {
-        let (mut replicas, mut shards) = (0, 0);
+        let mut replicas = 0;
+        let mut shards = 0;
         for node in &nodes {
             let status = probe.status(*node).ok()?;
             let held = status.shards.iter().filter(|shard| shard.group != 0).count();
-            (replicas, shards) = (replicas + held, held + status.remote_shards.len());
+            replicas += held;
+            shards = held + status.remote_shards.len();
         }
         (replicas == shards * replication).then_some(())
     })
@@ -153,7 +156,8 @@ impl Fault for ScaleCycle {
         rng: &mut SeededRng,
         _: &FaultScope,
     ) -> Result<InstalledFault, SkippedFault> {
-        let (initial, joining) = (cluster.node_count(), cluster.plan().joining_nodes);
+        let initial = cluster.node_count();
+        let joining = cluster.plan().joining_nodes;
         if joining == 0 {
             return Err(SkippedFault::new("the plan has no nodes to add"));
         }

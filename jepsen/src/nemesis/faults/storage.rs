@@ -87,14 +87,16 @@ impl DiskFault {
 
     /// Describes the effect observed so far, or returns an empty string if there is none.
     fn evidence(&self, cluster: &Cluster, node: u8) -> String {
-        let (now, before) = (Self::counters(cluster, node), self.initial_counters);
+        let now = Self::counters(cluster, node);
+        let before = self.initial_counters;
         let describe = |count: i64, what: &str| {
             if count > 0 { format!("{count} {what}") } else { String::new() }
         };
         let disk = &cluster.node(node).disk;
         match self.kind {
             DiskFaultKind::Slow => {
-                let (syncs, time) = (now.syncs - before.syncs, now.sync_ns - before.sync_ns);
+                let syncs = now.syncs - before.syncs;
+                let time = now.sync_ns - before.sync_ns;
                 let mean = time.checked_div(syncs).unwrap_or(0);
                 if mean >= SLOW_SYNC_THRESHOLD_NS {
                     format!("{syncs} syncs took {} µs on average", mean / 1000)

@@ -100,7 +100,8 @@ impl StormFault {
         cluster: &mut Cluster,
         rng: &mut SeededRng,
     ) -> Result<(), HarnessError> {
-        let (probe, mut nodes) = (cluster.probe(), cluster.all_nodes());
+        let probe = cluster.probe();
+        let mut nodes = cluster.all_nodes();
         let mut received = Vec::new();
         for _ in 0..SNAPSHOT_NODES.min(nodes.len()) {
             let node = nodes.swap_remove(rng.index(nodes.len()));

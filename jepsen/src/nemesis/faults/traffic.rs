@@ -69,7 +69,8 @@ impl NetworkFault {
                 Some(format!("{} ms each way", profile.delay.as_millis()))
             }
             NetworkFaultKind::Reorder => {
-                (profile.jitter, profile.reorder) = (rng.duration_between(2, 15), true);
+                profile.jitter = rng.duration_between(2, 15);
+                profile.reorder = true;
                 Some(format!("up to {} ms", profile.jitter.as_millis()))
             }
             NetworkFaultKind::Duplicate => {

@@ -239,7 +239,8 @@ pub(crate) async fn remove_reaction(
     backend: Backend,
     PathParams(id, user): PathParams,
 ) -> Result<StatusCode, ApiError> {
-    let (user, id) = (parse_user_id("userId", &user)?, state.existing_message(&id).await?);
+    let user = parse_user_id("userId", &user)?;
+    let id = state.existing_message(&id).await?;
     state.audit(&backend, format!("remove the reaction of {user} to message {id}")).await?;
     erase_reactions(&state.shards, &user, (id.conversation, Some(id.seq))).await?;
     Ok(StatusCode::NO_CONTENT)

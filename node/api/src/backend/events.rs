@@ -51,7 +51,8 @@ pub(crate) async fn list(
     _backend: Backend,
     ApiQuery(query): ApiQuery<EventQuery>,
 ) -> Result<Response, ApiError> {
-    let (limit, wait) = (query.limit.unwrap_or(LIMIT_DEFAULT), query.wait.unwrap_or(0));
+    let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
+    let wait = query.wait.unwrap_or(0);
     if !(1..=LIMIT_MAX).contains(&limit) {
         let detail = format!("limit must be from 1 to {LIMIT_MAX}");
         return Err(Problem::new(ProblemCode::LimitOutOfRange, detail).with_field("limit").into());
@@ -126,7 +127,8 @@ pub(crate) async fn create_webhook(
         return Err(too_many().into());
     }
     let cursor = state.feed.end().await?.to_string();
-    let (id, mut secret) = (state.entropy.next_u64(), [0; 32]);
+    let id = state.entropy.next_u64();
+    let mut secret = [0; 32];
     state.entropy.fill(&mut secret);
     // The rest of the URL may hold a credential.
     let origin = transport::outgoing::origin(&url).unwrap_or_default();

@@ -90,7 +90,8 @@ struct Export {
 
 impl Export {
     async fn write_all(&mut self, account: Account) -> Result<(), Problem> {
-        let (state, user) = (Arc::clone(&self.state), self.user.clone());
+        let state = Arc::clone(&self.state);
+        let user = self.user.clone();
         Box::pin(self.write_account(account)).await?;
         let list = BTreeMap::from_iter(state.shards.list_entries(&user).await?);
         let mut ids = pin!(history::conversations_ever_joined(&state.shards, &user));
@@ -114,7 +115,8 @@ impl Export {
 
     /// Writes what belongs to no conversation.
     async fn write_account(&mut self, account: Account) -> Result<(), Problem> {
-        let (shards, user) = (&self.state.shards, &self.user);
+        let shards = &self.state.shards;
+        let user = &self.user;
         let Settings { hide_read, hide_presence } = shards.settings(user).await?;
         let last_seen = (account.last_seen > Timestamp(0)).then(|| account.last_seen.into());
         let mut lines = vec![

@@ -117,7 +117,8 @@ pub(crate) async fn delete(
     PathParam(group): PathParam,
 ) -> Result<StatusCode, ApiError> {
     let group = parse_group_id("group", &group)?;
-    let (command, act) = (Command::DeleteGroup { by: (&group).into() }, "delete".to_owned());
+    let command = Command::DeleteGroup { by: (&group).into() };
+    let act = "delete".to_owned();
     state.manage_group((&backend, act), &group, (&command, &[]), |it| it.head.deleted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -173,7 +174,8 @@ pub(crate) async fn add_members(
     ApiJson(request): ApiJson<AddMembersRequest>,
 ) -> Result<Json<GroupIds>, ApiError> {
     let group = parse_group_id("group", &group)?;
-    let (id, by) = (ConversationId::group(&group), UserId::from(&group));
+    let id = ConversationId::group(&group);
+    let by = UserId::from(&group);
     if request.members.is_empty() {
         return Err(invalid_field("members", "must not be empty").into());
     }
@@ -218,7 +220,8 @@ pub(crate) async fn set_role(
     PathParams(group, member): PathParams,
     ApiJson(SetRoleRequest { role }): ApiJson<SetRoleRequest>,
 ) -> Result<Json<Membership>, ApiError> {
-    let (group, member) = (parse_group_id("group", &group)?, parse_user_id("user", &member)?);
+    let group = parse_group_id("group", &group)?;
+    let member = parse_user_id("user", &member)?;
     let act = (&backend, format!("set the role of {member} in"));
     let command =
         Command::SetRole { by: (&group).into(), member: member.clone(), role: role.into() };
@@ -253,7 +256,8 @@ pub(crate) async fn remove_member(
     backend: Backend,
     PathParams(group, member): PathParams,
 ) -> Result<StatusCode, ApiError> {
-    let (group, member) = (parse_group_id("group", &group)?, parse_user_id("user", &member)?);
+    let group = parse_group_id("group", &group)?;
+    let member = parse_user_id("user", &member)?;
     let act = (&backend, format!("remove {member} from"));
     let command = Command::RemoveMember { by: (&group).into(), member: member.clone() };
     let is_gone = |roster: &Roster| !roster.is_member(&member);
@@ -273,7 +277,8 @@ impl ApiState {
         is_applied: impl Fn(&Roster) -> bool,
     ) -> Result<(), Problem> {
         command.check_size()?;
-        let (id, by) = (ConversationId::group(group), UserId::from(group));
+        let id = ConversationId::group(group);
+        let by = UserId::from(group);
         let ids = slice::from_ref(&by);
         let found = read_keys(&self.shards, Recency::Linearizable, &ReadGroupSummary, ids).await?;
         found.into_iter().flatten().next().ok_or(Refusal::NoSuchConversation)?;

@@ -40,8 +40,8 @@ pub(crate) async fn set(
         return Err(invalid_field("url", reason).into());
     }
     state.check_push_url("url", &url)?;
-    let (timeout_ms, allowed) =
-        (timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT), BeforeSendHook::TIMEOUTS_MS);
+    let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
+    let allowed = BeforeSendHook::TIMEOUTS_MS;
     if !allowed.contains(&timeout_ms) {
         let reason = format!("must be from {} to {}", allowed.start(), allowed.end());
         return Err(invalid_field("timeoutMs", reason).into());

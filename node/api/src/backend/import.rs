@@ -74,7 +74,8 @@ pub(crate) async fn import(
 ) -> Result<Json<ImportCounts>, ApiError> {
     state.audit(&backend, "import users, groups and messages").await?;
     let mut import = Import::new(&state);
-    let (mut chunks, mut text) = (body_chunks(request.into_body()), Vec::new());
+    let mut chunks = body_chunks(request.into_body());
+    let mut text = Vec::new();
     while let Some(chunk) = chunks.try_next().await? {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             text.extend_from_slice(part);
@@ -110,7 +111,8 @@ struct Import<'a> {
 
 impl<'a> Import<'a> {
     fn new(state: &'a ApiState) -> Self {
-        let (users, messages) = (Vec::new(), Vec::new());
+        let users = Vec::new();
+        let messages = Vec::new();
         Self { state, counts: ImportCounts::default(), number: 0, users, messages, batch_bytes: 0 }
     }
 
@@ -120,7 +122,8 @@ impl<'a> Import<'a> {
         if text.len() <= LINE_BYTES_MAX && text.trim_ascii().is_empty() {
             return Ok(());
         }
-        let (number, line) = (self.number, Line::parse(text, self.state.clock.now()));
+        let number = self.number;
+        let line = Line::parse(text, self.state.clock.now());
         let continues_batch = match line {
             Ok(Line::User(..)) => self.messages.is_empty(),
             Ok(Line::Message(_)) => self.users.is_empty(),
@@ -153,11 +156,14 @@ impl<'a> Import<'a> {
     }
 
     async fn store_users(&mut self) -> Result<(), Problem> {
-        let (state, lines) = (self.state, std::mem::take(&mut self.users));
+        let state = self.state;
+        let lines = std::mem::take(&mut self.users);
         let ids: Vec<UserId> = lines.iter().map(|(_, user, _)| user.clone()).collect();
         let owners = read_keys(&state.shards, Recency::Linearizable, &ReadName, &ids).await?;
         let issuer = state.authenticator.issuers.application();
-        let (mut seen, mut new, mut result) = (BTreeSet::new(), Vec::new(), Ok(()));
+        let mut seen = BTreeSet::new();
+        let mut new = Vec::new();
+        let mut result = Ok(());
         for ((number, user, fields), owner) in lines.into_iter().zip(owners) {
             match owner {
                 NameOwner::Nobody if seen.insert(user.clone()) => new.push((number, user, fields)),
@@ -179,7 +185,8 @@ impl<'a> Import<'a> {
             for (number, user, fields) in chunk {
                 creations.push(async move {
                     state.authenticator.names.reserve(user).await?;
-                    let (application_issuer, update) = (issuer.map(str::to_owned), fields.clone());
+                    let application_issuer = issuer.map(str::to_owned);
+                    let update = fields.clone();
                     let command = UserCommand::Provision { application_issuer, update };
                     let outcome = state.propose_to_user(user, &command).await?.outcome;
                     require_accepted(&outcome)

@@ -243,10 +243,12 @@ impl ApiState {
         let (Message { sender, mut body, .. }, patch) =
             self.shards.query_with(Recency::Linearizable, query).await?;
         patch.apply_to(&mut body);
-        let (unverified, attachments) = (body.encrypted.is_some(), attachment_names(&body));
+        let unverified = body.encrypted.is_some();
+        let attachments = attachment_names(&body);
         if unverified {
             // Only the ciphertext describes the files.
-            let (name, media_type) = (String::new(), "application/octet-stream".to_owned());
+            let name = String::new();
+            let media_type = "application/octet-stream".to_owned();
             let unknown = |asset| Attachment {
                 asset,
                 name: name.clone(),
@@ -320,7 +322,8 @@ impl Query for ReadReports {
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let mut reports = shard.reports(self.after, self.limit + 1)?;
-        let (count, mut size) = (reports.len(), PageSize::new(PAGE_BYTES_MAX));
+        let count = reports.len();
+        let mut size = PageSize::new(PAGE_BYTES_MAX);
         reports.truncate(self.limit);
         reports.retain(|(_, report, _)| {
             size.try_add(encoded_len(report) + escape_bytes(&report.text))

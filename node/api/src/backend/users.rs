@@ -251,7 +251,8 @@ impl IdSearch {
                     tracing::error!(slot = start, "a replica searched no slot for users");
                     return Err(Problem::from_code(ProblemCode::Internal));
                 }
-                (self.found, start) = (found, end);
+                self.found = found;
+                start = end;
                 tokio::task::yield_now().await;
             }
         }

@@ -64,7 +64,8 @@ const DESCRIPTION: &str = "A single ordered connection carries all real-time tra
 
 /// Builds the AsyncAPI document.
 pub(super) fn document() -> Value {
-    let (client_frames, server_frames) = (client_frames(), server_frames());
+    let client_frames = client_frames();
+    let server_frames = server_frames();
     let frames = || client_frames.iter().chain(&server_frames);
     let all: Map<String, Value> =
         frames().map(|frame| (frame.name.to_owned(), message(frame))).collect();

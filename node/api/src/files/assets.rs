@@ -83,8 +83,10 @@ async fn store_upload(
     headers: &HeaderMap,
     body: BodyChunks,
 ) -> Result<UploadedAsset, Problem> {
-    let (quota_bytes, owner) = (state.pipeline.policies.quota_bytes(&caller), caller.user);
-    let (media_type, size) = (media_type(headers)?, content_length(headers));
+    let quota_bytes = state.pipeline.policies.quota_bytes(&caller);
+    let owner = caller.user;
+    let media_type = media_type(headers)?;
+    let size = content_length(headers);
     let Some(boundary) = multipart::boundary(&media_type)? else {
         let name = file_name::from_headers(headers);
         let incoming = UploadRequest { owner, name, media_type, size, quota_bytes };

@@ -424,7 +424,8 @@ fn set_progress_headers(response: &mut Response, progress: UploadProgress) {
 fn http_date(at: Timestamp) -> Option<HeaderValue> {
     let seconds = i64::try_from(at.0 / 1000).ok()?;
     let at = OffsetDateTime::from_unix_timestamp(seconds).ok()?;
-    let (weekday, month) = (at.weekday().to_string(), at.month().to_string());
+    let weekday = at.weekday().to_string();
+    let month = at.month().to_string();
     let (hour, minute, second) = at.to_hms();
     let text = format!(
         "{weekday:.3}, {:02} {month:.3} {:04} {hour:02}:{minute:02}:{second:02} GMT",

@@ -81,7 +81,8 @@ async fn token_lifetime_jitter_varies_by_device_and_is_stable() {
         state.issue_access_token(&identity).expect("there is a key").expires_at
     };
     let all: BTreeSet<Timestamp> = (1..=256).map(expiry).collect();
-    let (first, last) = (all.first().expect("some"), all.last().expect("some"));
+    let first = all.first().expect("some");
+    let last = all.last().expect("some");
     assert!(all.len() > 200 && last.0 - first.0 > 10 * 60 * 1000, "{first}..{last}");
     assert_eq!(expiry(7), expiry(7), "programs that share a session refresh together");
 }

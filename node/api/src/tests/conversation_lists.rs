@@ -104,7 +104,8 @@ async fn daily_group_limit_does_not_block_direct_messages() {
 #[tokio::test(start_paused = true)]
 async fn existing_conversation_skips_check_and_rejection_needs_quorum() {
     let (fake, state, alice, _) = alice_and_bob();
-    let (bob, carol) = (user("bob"), fake.create_user("carol", 3));
+    let bob = user("bob");
+    let carol = fake.create_user("carol", 3);
     fake.send_direct(&carol, "bob", "before");
     fake.add_direct_conversations("bob", 0..LIMIT_FOR_OTHERS);
     fake.partitioned.store(true, Ordering::Relaxed);

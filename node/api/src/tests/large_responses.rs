@@ -49,7 +49,8 @@ async fn pages_of_many_large_reports_are_complete() {
         let command = proto::Command::Report(ReportCommand::Create(report.into())).encode();
         state.router.submit(chat::REPORTS_SLOT, command).await.expect("the shard is available");
     }
-    let (mut numbers, mut has_more) = (vec![1], true);
+    let mut numbers = vec![1];
+    let mut has_more = true;
     while has_more {
         let page;
         let after = numbers[numbers.len() - 1];

@@ -50,7 +50,8 @@ async fn full_quota_refuses_only_what_stores_more() {
         async || call("GET /v1/users/me/storage", Value::Null).await.body["usedBytes"].clone();
     let first = call("POST /v1/messages", message("bob", "1", 10_000)).await;
     let path = format!("/v1/messages/{}", text(&first.body, "canonicalId"));
-    let (edit, react) = (format!("PATCH {path}"), format!("PUT {path}/reaction"));
+    let edit = format!("PATCH {path}");
+    let react = format!("PUT {path}/reaction");
     assert_eq!(call(&react, json!({ "reaction": "+" })).await.status, 200);
     for letter in ["a", "b"] {
         assert_eq!(call(&edit, json!({ "messageText": letter.repeat(5_000) })).await.status, 200);

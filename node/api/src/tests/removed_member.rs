@@ -17,7 +17,8 @@ async fn response_contains_nothing_after_concurrent_removal() {
         let (fake, state, alice, _) = alice_and_bob();
         let bob = Identity { user: user("bob"), device: chat::DeviceId(2) };
         let id = fake.create_team(&alice, &bob);
-        let (by, name) = (alice.user.clone(), "hello".to_owned());
+        let by = alice.user.clone();
+        let name = "hello".to_owned();
         fake.apply(id, &chat::Command::UpdateGroup { by, name: Some(name), custom: None });
         fake.send_in(id, &alice, None, "hello");
         fake.remove_during_read(id, &alice, &bob);

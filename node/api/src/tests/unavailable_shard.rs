@@ -57,7 +57,9 @@ async fn list_names_the_conversations_of_an_unavailable_shard() {
         let carol = json!({ "conversationId": id, "userId": "carol", "muted": false, "pinned": false, "archived": false });
         assert_eq!(list["unavailable"], json!([carol]), "{outage:?}");
 
-        let (mut listed, mut unavailable, mut after) = (Vec::new(), Vec::new(), String::new());
+        let mut listed = Vec::new();
+        let mut unavailable = Vec::new();
+        let mut after = String::new();
         for _ in 0..3 {
             let path = format!("/v1/conversations?limit=1&after={after}");
             let page = get_ok(&state, &token, &path).await;
@@ -108,7 +110,8 @@ async fn sign_in_defers_only_the_start_that_no_replica_can_supply() {
 #[tokio::test(start_paused = true)]
 async fn unavailable_group_hides_no_contact_of_another_group_and_denies_nobody() {
     let (fake, state, alice, _) = alice_and_bob();
-    let (carol, dave) = (fake.create_user("carol", 3), fake.create_user("dave", 4));
+    let carol = fake.create_user("carol", 3);
+    let dave = fake.create_user("dave", 4);
     fake.create_team(&carol, &alice);
     fake.add_groups("alice", 0..1);
     let other = ConversationId::group(&GroupId::parse("group0").expect("valid"));

@@ -43,7 +43,8 @@ impl RequestBody {
         credential: Option<Arc<Credential>>,
         memory: Arc<Mutex<MemoryReservation>>,
     ) -> Self {
-        let (is_empty, chunks) = (body.is_end_stream(), body_chunks(body));
+        let is_empty = body.is_end_stream();
+        let chunks = body_chunks(body);
         Self { chunks, is_empty, throttle, credential, memory, received_bytes: 0 }
     }
 

@@ -155,7 +155,8 @@ pub(crate) async fn accept(
             return Err(problem.into());
         }
     }
-    let (user, inviter) = (caller.user.clone(), invitation.by.clone());
+    let user = caller.user.clone();
+    let inviter = invitation.by.clone();
     let command = Command::AcceptInvitation { user, inviter, invitation: invitation.id() };
     state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
@@ -192,7 +193,8 @@ pub(crate) async fn revoke(
 ) -> Result<StatusCode, ApiError> {
     let invitation = state.verify_invitation(&token)?;
     let id = ConversationId::group(&invitation.group);
-    let (by, inviter) = (caller.user, invitation.by.clone());
+    let by = caller.user;
+    let inviter = invitation.by.clone();
     let command = Command::RevokeInvitation { by, inviter, invitation: invitation.id() };
     require_accepted(&state.propose_to_conversation(id, &command).await?.outcome)?;
     Ok(StatusCode::NO_CONTENT)

@@ -188,7 +188,8 @@ fn parse_update(request: UpdateKeyBackupRequest, quota: u64) -> Result<KeyBackup
     if request.put.len() + request.delete.len() > BACKUP_BATCH_ENTRIES_MAX {
         return Err(too_large(BACKUP_BATCH_ENTRIES_MAX, "puts and deletes"));
     }
-    let (mut entries, mut bytes) = (BTreeMap::new(), 0);
+    let mut entries = BTreeMap::new();
+    let mut bytes = 0;
     for entry in &request.put {
         let data = STANDARD
             .decode(&entry.data.0)

@@ -140,7 +140,8 @@ pub(super) fn page_response(
 ) -> HistoryPage {
     let entities = page.kind.iter().flat_map(|kind| {
         page.messages.iter().map(|message| {
-            let (patch, status) = (page.patches.get(&message.seq), statuses.status_of(message));
+            let patch = page.patches.get(&message.seq);
+            let status = statuses.status_of(message);
             messages::Message::new(
                 message,
                 patch,

@@ -229,8 +229,8 @@ impl ApiState {
             PushKind::WebPush => {
                 let WebPushTarget { endpoint, p256dh, auth } = body.parse()?;
                 self.check_push_url("endpoint", &endpoint)?;
-                let (key, auth) =
-                    (parse_base64url("p256dh", &p256dh)?, parse_base64url("auth", &auth)?);
+                let key = parse_base64url("p256dh", &p256dh)?;
+                let auth = parse_base64url("auth", &auth)?;
                 if !is_valid_public_key(&key) {
                     return Err(invalid_field("p256dh", "must be a P-256 public key"));
                 }

@@ -46,7 +46,8 @@ pub(crate) async fn search_all(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<SearchPage>, ApiError> {
     let search = state.search_coordinator()?;
-    let (request, consistency) = (parse_request(&params, &limit)?, parse_consistency(&consistency));
+    let request = parse_request(&params, &limit)?;
+    let consistency = parse_consistency(&consistency);
     let mut recency = Recency::Monotonic;
     if consistency != Consistency::Local {
         recency = Recency::Linearizable;
@@ -87,7 +88,8 @@ pub(crate) async fn search_conversation(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<SearchPage>, ApiError> {
     let search = state.search_coordinator()?;
-    let (request, consistency) = (parse_request(&params, &limit)?, parse_consistency(&consistency));
+    let request = parse_request(&params, &limit)?;
+    let consistency = parse_consistency(&consistency);
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let visible = state.history.visible_history(&caller.user, id, consistency).await?;
     visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;

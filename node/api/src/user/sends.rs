@@ -78,7 +78,8 @@ pub(crate) async fn send(
     let received_at = Instant::now();
     let item = frames::parse_message_item(body.into_fields());
     let item = item.map_err(|error| Problem::from(&error))?;
-    let (to, message_id) = (item.to.clone(), item.message_id.clone());
+    let to = item.to.clone();
+    let message_id = item.message_id.clone();
     let proposal = SubmittedMessage::from_item(0, item).into_proposal(&caller)?;
     state.charge_send(&caller)?;
     let conversation = proposal.conversation;
@@ -103,7 +104,8 @@ pub(crate) async fn send(
         record_stored(&state.trace, id, received_at.elapsed(), state.clock.now_us());
         (StatusCode::CREATED, known)
     };
-    let (sender, message_id) = (caller.user.as_str(), message_id.as_str());
+    let sender = caller.user.as_str();
+    let message_id = message_id.as_str();
     let echo = MessageEcho { sender, to: to.destination(), message_id };
     Ok((code, Json(SentMessage::new(echo, id, commit.order, commit.at, status))))
 }
@@ -207,7 +209,9 @@ pub(crate) async fn mark_read(
     ApiJson(request): ApiJson<MarkReadRequest>,
 ) -> Result<StatusCode, ApiError> {
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
-    let (user, device, seq) = (caller.user, caller.device, Seq(request.sequence));
+    let user = caller.user;
+    let device = caller.device;
+    let seq = Seq(request.sequence);
     let ranges = request.unreadable.iter().map(|range| (Seq(range.first), Seq(range.last)));
     let unreadable =
         UnreadableRanges::parse(ranges).map_err(|error| invalid_field("unreadable", error))?;
@@ -234,7 +238,8 @@ impl ApiState {
         mut permits: SendPermits,
     ) -> Result<Outcome, ProposalError> {
         self.pipeline.prepare(&mut proposal).await.map_err(ProposalError::NotProposed)?;
-        let (slot, submitted_at) = (proposal.conversation.slot(), Instant::now());
+        let slot = proposal.conversation.slot();
+        let submitted_at = Instant::now();
         let routed = self.pipeline.submit(&CommandOrder::default(), proposal);
         let outcome = routed.await.map_err(ProposalError::Route)?;
         permits.release(Instant::now(), Some(submitted_at.elapsed()));

@@ -105,7 +105,8 @@ impl ApiState {
         password: String,
         stored_hash: &str,
     ) -> Result<(), Problem> {
-        let (user, origin) = (&caller.user, AttemptOrigin::Session(caller.device));
+        let user = &caller.user;
+        let origin = AttemptOrigin::Session(caller.device);
         self.limits.begin_password_attempt(Instant::now(), user, address, origin)?;
         let verified = self.passwords.verify(address, password, Some(stored_hash.to_owned())).await;
         self.limits.finish_password_attempt(Instant::now(), user, address, origin, verified.ok());

@@ -52,7 +52,8 @@ pub(crate) async fn list(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<HistoryPage>, ApiError> {
     let root: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
-    let (user, limit) = (caller.user, parse_limit(&limit)? as usize);
+    let user = caller.user;
+    let limit = parse_limit(&limit)? as usize;
     let query = ReadThread { user: user.clone(), root, after: cursor.after_id, limit };
     let (page, statuses, next) = state
         .history
@@ -103,7 +104,8 @@ impl Query for ReadThread {
         let mut seqs = Vec::from_iter((root > after).then_some(root));
         seqs.extend(shard.replies((id, root), after, self.limit + 1)?);
         seqs.retain(|seq| visible.contains(*seq));
-        let (mut page, mut size) = (visible.empty_page(), PageSize::new(PAGE_BYTES_MAX));
+        let mut page = visible.empty_page();
+        let mut size = PageSize::new(PAGE_BYTES_MAX);
         for seq in seqs.iter().take(self.limit) {
             let found = shard.messages(id, MessageRange::single(*seq))?;
             let patches = visible.patches(shard, &found)?;
@@ -114,8 +116,8 @@ impl Query for ReadThread {
             page.patches.extend(patches);
         }
         let last = page.messages.last().filter(|last| Some(&last.seq) != seqs.last());
-        let (next, statuses) =
-            (last.map(chat::Message::canonical_id), DeliveryStatuses::read(shard, &page.messages)?);
+        let next = last.map(chat::Message::canonical_id);
+        let statuses = DeliveryStatuses::read(shard, &page.messages)?;
         Ok((page, statuses, next))
     }
 }

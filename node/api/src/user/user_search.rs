@@ -58,7 +58,8 @@ pub(crate) async fn find(
     Caller(caller): Caller,
     ApiQuery(request): ApiQuery<FindUsersQuery>,
 ) -> Result<Json<FoundUsers>, ApiError> {
-    let (text, limit) = (request.query.trim(), request.limit.unwrap_or(LIMIT_DEFAULT));
+    let text = request.query.trim();
+    let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=NAME_BYTES_MAX).contains(&text.len()) {
         return Err(invalid_field("query", format!("must be 1 to {NAME_BYTES_MAX} bytes")).into());
     }
@@ -151,7 +152,8 @@ impl Candidates {
         let ids: Vec<UserId> = self.ids.iter().cloned().collect();
         let accounts = read_available(shards, Recency::Linearizable, &ReadAccounts, &ids).await?;
         self.unavailable |= accounts.iter().any(Option::is_none);
-        let (mut active, mut profiles) = (Vec::new(), Vec::new());
+        let mut active = Vec::new();
+        let mut profiles = Vec::new();
         for (id, account) in ids.into_iter().zip(accounts) {
             if let Some(account) = account.flatten().filter(is_active) {
                 profiles.push(Profile::new(&id, account));
@@ -172,7 +174,8 @@ fn is_active(account: &Account) -> bool {
 
 /// Scans the shards concurrently, so that the timeouts of unavailable ones do not add up.
 async fn scan_all_shards(shards: &Shards, pattern: &NamePattern) -> Result<Candidates, Problem> {
-    let (mut scans, mut start) = (Vec::new(), 0);
+    let mut scans = Vec::new();
+    let mut start = 0;
     while start < SLOTS {
         let end = shards.router().shard_end(start);
         scans.push(scan_shard(shards, pattern, start..end));
@@ -191,14 +194,16 @@ async fn scan_shard(
     slots: Range<u16>,
 ) -> Result<Candidates, Problem> {
     let mut candidates = Candidates::default();
-    let (mut start, mut accounts_left) = (slots.start, slots.len().max(ACCOUNTS_PER_SHARD_MIN));
+    let mut start = slots.start;
+    let mut accounts_left = slots.len().max(ACCOUNTS_PER_SHARD_MIN);
     while start < slots.end && !candidates.is_truncated && !candidates.unavailable {
         let step = start..slots.end.min(start + SLOTS_PER_STEP);
         let scan = ScanAccounts { pattern: pattern.clone(), slots: step, accounts_left };
         match shards.query(scan).await {
             Ok((found, end, left)) if end > start => {
                 candidates.merge(found);
-                (start, accounts_left) = (end, left);
+                start = end;
+                accounts_left = left;
             }
             Ok(_) => return Err(Problem::new(ProblemCode::Internal, "a replica scanned no slot")),
             Err(problem) if problem.code == ProblemCode::Unavailable => {
@@ -231,7 +236,8 @@ impl Query for ScanAccounts {
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let end = self.slots.end.min(shard.slots().end);
-        let (mut found, mut accounts_left) = (Candidates::default(), self.accounts_left);
+        let mut found = Candidates::default();
+        let mut accounts_left = self.accounts_left;
         for slot in shard.occupied_slots(self.slots.start..end) {
             let mut from = String::new();
             while let Some(id) = shard.first_user(slot, &from)? {
@@ -239,7 +245,8 @@ impl Query for ScanAccounts {
                     found.is_truncated = true;
                     return Ok((found, end, 0));
                 }
-                (from, accounts_left) = (just_after(&id), accounts_left - 1);
+                from = just_after(&id);
+                accounts_left -= 1;
                 let account = shard.user(&id)?.filter(is_active);
                 if account.is_some_and(|account| self.pattern.matches(&id, &account.display_name)) {
                     found.add(id);
@@ -270,7 +277,8 @@ mod tests {
     #[tokio::test]
     async fn scan_reports_an_unavailable_shard_and_an_exhausted_budget() {
         let (fake, state) = fake_node();
-        let (anna, anton) = (fake.create_user("anna", 1).user, fake.create_user("anton", 2).user);
+        let anna = fake.create_user("anna", 1).user;
+        let anton = fake.create_user("anton", 2).user;
         let pattern = NamePattern::new("an");
         let shards = fake.shards_during(Outage::NoReplica, anna.slot());
         let found = scan_all_shards(&shards, &pattern).await.expect("a partial result");

@@ -56,7 +56,8 @@ async fn upload_goes_to_object_store_and_leaves_no_local_copy() {
         while let Some(chunk) = chunks.next().await {
             read.extend_from_slice(&chunk.expect("served"));
         }
-        let (from, to) = (range.start as usize, range.end as usize);
+        let from = range.start as usize;
+        let to = range.end as usize;
         assert_eq!(read, b"all of the bytes."[from..to]);
     }
 }

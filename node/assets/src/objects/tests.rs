@@ -71,8 +71,8 @@ async fn short_long_or_failing_source_stores_nothing() {
 #[tokio::test]
 async fn listing_is_scoped_to_the_prefix_and_omits_removed_objects() {
     let objects = ObjectStoreClient::in_memory();
-    let (one, other) =
-        (objects.clone().with_prefix("one"), objects.clone().with_prefix("one-other"));
+    let one = objects.clone().with_prefix("one");
+    let other = objects.clone().with_prefix("one-other");
     one.put("a", 1, chunked(&[1])).await.expect("put");
     one.put("b/c", 5, chunked(&[1; 5])).await.expect("put");
     other.put("d", 1, chunked(&[1])).await.expect("put");

@@ -100,7 +100,8 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn grant_is_revoked_after_last_referencing_message_is_deleted() {
     let fixture = Fixture::new();
-    let (once, twice) = (fixture.upload().await, fixture.upload().await);
+    let once = fixture.upload().await;
+    let twice = fixture.upload().await;
     for (name, asset) in [("m1", twice), ("m2", once), ("m3", twice)] {
         let grant_epoch = fixture.grant(asset).await;
         assert!(matches!(fixture.send(name, asset, grant_epoch), Outcome::Accepted(_)));
@@ -120,7 +121,8 @@ async fn grant_is_revoked_after_last_referencing_message_is_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn recipient_has_access_only_while_a_message_references_the_asset() {
-    let (fixture, ben) = (Fixture::new(), user("ben"));
+    let fixture = Fixture::new();
+    let ben = user("ben");
     let asset = fixture.upload().await;
     let other_conversation = ConversationId::direct(&ben, &user("carol"));
     let refusals = async || {
@@ -166,7 +168,8 @@ async fn message_with_stale_grant_is_refused_and_its_retry_accepted() {
 #[tokio::test(start_paused = true)]
 async fn message_committed_just_before_the_epoch_rises_keeps_its_grant() {
     let fixture = Fixture::new();
-    let (referenced, unreferenced) = (fixture.upload().await, fixture.upload().await);
+    let referenced = fixture.upload().await;
+    let unreferenced = fixture.upload().await;
     let grant_epoch = fixture.grant(referenced).await;
     fixture.grant(unreferenced).await;
     fixture.advance_past_ttl();
@@ -182,7 +185,8 @@ async fn message_committed_just_before_the_epoch_rises_keeps_its_grant() {
 #[tokio::test(start_paused = true)]
 async fn shard_that_does_not_answer_proves_neither_absence_nor_lack_of_references() {
     let fixture = Fixture::new();
-    let (asset, absent) = (fixture.upload().await, AssetId::new([7; 16]));
+    let asset = fixture.upload().await;
+    let absent = AssetId::new([7; 16]);
     let grant_epoch = fixture.grant(asset).await;
     for partitioned in [true, false] {
         fixture.fake.partitioned.store(partitioned, Ordering::Relaxed);

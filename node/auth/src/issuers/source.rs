@@ -37,7 +37,8 @@ pub trait KeyFetcher: Send + Sync + 'static {
 
 impl KeyFetcher for Client {
     fn fetch(&self, url: &str, bytes_max: usize) -> BoxFuture<'static, Result<Bytes, String>> {
-        let (client, url) = (self.clone(), url.to_owned());
+        let client = self.clone();
+        let url = url.to_owned();
         Box::pin(async move {
             let response = Self::fetch(&client, &url, bytes_max).await;
             let response = response.map_err(|error| error.to_string())?;

@@ -101,8 +101,8 @@ async fn verify_signed_by(issuers: &Issuers, seed: u8) -> Result<ExternalToken, 
 
 #[tokio::test(start_paused = true)]
 async fn unknown_key_triggers_a_rate_limited_fetch() {
-    let (server, dir) =
-        (Arc::new(FakeKeyServer::default()), tempfile::tempdir().expect("writable"));
+    let server = Arc::new(FakeKeyServer::default());
+    let dir = tempfile::tempdir().expect("writable");
     let issuers = url_and_file_issuers(&server, dir.path()).await;
     server.respond_with(Ok(one_key(1)));
     assert!(verify_signed_by(&issuers, 1).await.is_ok(), "the first token triggers a fetch");
@@ -123,8 +123,8 @@ async fn unknown_key_triggers_a_rate_limited_fetch() {
 
 #[tokio::test(start_paused = true)]
 async fn previous_keys_stay_in_use_when_fetching_fails() {
-    let (server, dir) =
-        (Arc::new(FakeKeyServer::default()), tempfile::tempdir().expect("writable"));
+    let server = Arc::new(FakeKeyServer::default());
+    let dir = tempfile::tempdir().expect("writable");
     let issuers = url_and_file_issuers(&server, dir.path()).await;
     server.respond_with(Ok(one_key(1)));
     let stop = CancellationToken::new();
@@ -147,8 +147,8 @@ async fn previous_keys_stay_in_use_when_fetching_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn hanging_key_server_delays_only_its_own_tokens_briefly() {
-    let (server, dir) =
-        (Arc::new(FakeKeyServer::default()), tempfile::tempdir().expect("writable"));
+    let server = Arc::new(FakeKeyServer::default());
+    let dir = tempfile::tempdir().expect("writable");
     let issuers = url_and_file_issuers(&server, dir.path()).await;
     let waiting = tokio::spawn({
         let issuers = issuers.clone();
@@ -299,7 +299,8 @@ fn es256_is_accepted_from_a_set_and_from_pem() {
     let pair = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random)
         .expect("the key was just generated");
     let point = pair.public_key().as_ref().to_vec();
-    let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
+    let x = URL_SAFE_NO_PAD.encode(&point[1..33]);
+    let y = URL_SAFE_NO_PAD.encode(&point[33..]);
     let set = json!({ "keys": [
         { "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "for something else" },
         { "kty": "EC", "crv": "P-256", "kid": "p", "x": x, "y": y },

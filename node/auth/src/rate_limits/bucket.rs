@@ -159,7 +159,8 @@ mod tests {
     #[tokio::test]
     async fn new_rate_applies_to_existing_buckets_immediately() {
         let limiter = KeyedLimiter::new("sends", RateLimit { per_second: 10, burst: 3 });
-        let (existing, start) = (limiter.bucket("ada"), Instant::now());
+        let existing = limiter.bucket("ada");
+        let start = Instant::now();
         assert!(existing.take(start).is_ok());
         limiter.set_rate(RateLimit { per_second: 1, burst: 1 });
         let wait = existing.take(start).expect_err("one token was taken").retry_after;

@@ -288,7 +288,8 @@ mod tests {
     async fn one_address_or_correct_passwords_never_exhaust_account_allowance() {
         let attempts = PasswordAttempts::default();
         let alice = UserId::parse("alice").expect("valid");
-        let (mut now, unknown) = (Instant::now(), AttemptOrigin::UnknownAddress);
+        let mut now = Instant::now();
+        let unknown = AttemptOrigin::UnknownAddress;
         for n in 1..1000 {
             while attempts.begin(now, &alice, address(0), unknown).is_ok() {}
             assert_eq!(attempts.begin(now, &alice, address(n), unknown), Ok(()));
@@ -301,7 +302,8 @@ mod tests {
     async fn session_attempts_are_counted_regardless_of_address() {
         let attempts = PasswordAttempts::default();
         let alice = UserId::parse("alice").expect("valid");
-        let (now, session) = (Instant::now(), AttemptOrigin::Session(DeviceId(1)));
+        let now = Instant::now();
+        let session = AttemptOrigin::Session(DeviceId(1));
         while attempts.begin(now, &alice, address(0), AttemptOrigin::UnknownAddress).is_ok() {}
         for n in 0..FREE_ATTEMPTS {
             assert_eq!(attempts.begin(now, &alice, address(n), session), Ok(()));

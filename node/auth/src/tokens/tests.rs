@@ -141,7 +141,8 @@ fn rotation_keeps_old_tokens_until_their_key_is_retired() {
 fn new_key_signs_only_after_propagation_delay() {
     let active_from = later(Duration::from_secs(5));
     let new = SigningSeed { active_from, ..seed("k2", 2) };
-    let (behind, ahead) = (tokens(&[seed("k1", 1)]), tokens(&[seed("k1", 1), new.clone()]));
+    let behind = tokens(&[seed("k1", 1)]);
+    let ahead = tokens(&[seed("k1", 1), new.clone()]);
     let signed = |at| ahead.issue(at, &alice(), HOUR).expect("there is a key").token;
     let invited = |at| ahead.sign_invitation(at, &invitation()).expect("there is a key");
     assert_eq!(
@@ -185,7 +186,8 @@ fn lagging_node_reports_newer_key_rather_than_invalid_token() {
 
 #[test]
 fn refresh_retry_is_stable_across_key_rotation() {
-    let (before, after) = (tokens(&[seed("k1", 1)]), tokens(&[seed("k1", 1), seed("k2", 2)]));
+    let before = tokens(&[seed("k1", 1)]);
+    let after = tokens(&[seed("k1", 1), seed("k2", 2)]);
     let token = RefreshToken::generate(&SeededEntropy::new(5), alice());
     let next = |tokens: &TokenService, presented: &str| {
         tokens.next_refresh_token(&alice(), presented).expect("there is a key")

@@ -36,7 +36,8 @@ impl AssetListBuilder {
         limiter: &mut ByteRateLimiter,
     ) -> (Option<Vec<DataChunkRef>>, ChunkWriter) {
         let mut previous = std::mem::take(&mut self.previous);
-        let (sha256, size) = (asset.sha256, asset.size);
+        let sha256 = asset.sha256;
+        let size = asset.size;
         let (found, previous, mut writer) = blocking(move || {
             let stored = previous.find(&writer.repo, id);
             let same = stored.filter(|stored| stored.sha256 == sha256 && stored.size == size);
@@ -107,7 +108,8 @@ mod tests {
         let mut repo = BackupRepository::new(dir.path().to_owned(), &NodeKey::from_bytes([1; 32]));
         let put = repo.put(&Chunk::AssetData(Bytes::from_static(b"bytes"))).expect("written");
         let data_chunk = DataChunkRef { name: put.name, bytes: put.bytes };
-        let (id, sha256) = (AssetId::new([1; 16]), Digest([0; 32]));
+        let id = AssetId::new([1; 16]);
+        let sha256 = Digest([0; 32]);
         let stored = StoredAsset { asset: id, size: 5, sha256, chunks: Some(vec![data_chunk]) };
         let chunks = vec![repo.put(&Chunk::Assets(vec![stored])).expect("written")];
         let reread = RereadStats { until_ms: REREAD_UNTIL_MS, ..RereadStats::default() };
@@ -129,7 +131,8 @@ mod tests {
         };
         let found = async |now_ms| {
             let mut asset_list = AssetListBuilder::new(PreviousBackup::open_newest(&repo, now_ms));
-            let (repo, chunker) = (repo.clone(), RowChunker::default());
+            let repo = repo.clone();
+            let chunker = RowChunker::default();
             let writer = ChunkWriter { repo, chunker, chunks: Vec::new(), rows: 0 };
             let found = asset_list
                 .find_reusable(id, &asset, writer, &mut ByteRateLimiter::new(u64::MAX))

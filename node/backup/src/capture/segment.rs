@@ -64,7 +64,8 @@ impl BackupCapture {
         at_ms: u64,
         now_ms: impl Fn() -> u64,
     ) -> Result<(BackupRepository, Manifest), Error> {
-        let (conversations, users) = (self.shard_positions().await?, self.shard_positions().await?);
+        let conversations = self.shard_positions().await?;
+        let users = self.shard_positions().await?;
         let meta = self.meta_group_after_barrier().await?.status();
         let meta = AppliedPosition { term: meta.term, index: meta.applied_index.unwrap_or(0) };
         let config = self.check_shards()?;
@@ -74,9 +75,11 @@ impl BackupCapture {
             section_at(*id, &shard.slots, conversations, users)
         });
         let mut groups: Vec<GroupSection> = ends.collect();
-        let (chunker, chunks) = (RowChunker::default(), Vec::new());
+        let chunker = RowChunker::default();
+        let chunks = Vec::new();
         let writer = ChunkWriter { repo, chunker, chunks, rows: 0 };
-        let (assets, split_off) = (BTreeMap::new(), BTreeMap::new());
+        let assets = BTreeMap::new();
+        let split_off = BTreeMap::new();
         let mut entries = EntryWriter { writer, buffered: Vec::new(), bytes: 0, assets, split_off };
         let mut limiter = ByteRateLimiter::new(self.bytes_per_second);
         let mut since_ms = at_ms;
@@ -96,7 +99,8 @@ impl BackupCapture {
         let source = RowSource::Local(PageReader::new(rows, None));
         let (copied, mut writer) = copy_rows(source, writer, &mut limiter).await;
         copied?;
-        let (rows, chunks) = (std::mem::take(&mut writer.rows), std::mem::take(&mut writer.chunks));
+        let rows = std::mem::take(&mut writer.rows);
+        let chunks = std::mem::take(&mut writer.chunks);
         let cluster = section_at(GroupId::META, &(0..0), &meta, &meta);
         groups.insert(0, GroupSection { rows, chunks, ..cluster });
         let (assets, writer) = self.capture_new_assets(assets, writer, &mut limiter).await?;
@@ -124,7 +128,8 @@ impl BackupCapture {
         limiter: &mut ByteRateLimiter,
     ) -> Result<(bool, EntryWriter), Error> {
         for section in groups {
-            let (group, end) = (GroupId(section.group), section.users_index + 1);
+            let group = GroupId(section.group);
+            let end = section.users_index + 1;
             let archived_index = previous.group(section.group).map(|previous| previous.users_index);
             let archived_index = archived_index.or(entries.split_off.get(&group).copied());
             let Some(mut next) = archived_index.map(|archived_index| archived_index + 1) else {
@@ -172,7 +177,8 @@ impl EntryWriter {
         first: u64,
         payloads: Vec<Option<Bytes>>,
     ) -> Result<(u64, usize), Error> {
-        let (count, bytes_before) = (payloads.len() as u64, self.bytes);
+        let count = payloads.len() as u64;
+        let bytes_before = self.bytes;
         for (index, payload) in (first..).zip(payloads) {
             let payload = payload.unwrap_or_default();
             // Entries without commands fill a chunk too.

@@ -83,7 +83,8 @@ impl Repairer<'_> {
 
     /// Creates a suspended account for `user` if there is none. Returns the account's row.
     fn ensure_account(&self, user: &UserId, repairs: &mut MergeRepairs) -> Result<Bytes, Error> {
-        let (tables, key) = (&*self.storage.tables, keys::user(user));
+        let tables = &*self.storage.tables;
+        let key = keys::user(user);
         if let Some(account) = tables.get(&key)? {
             return Ok(account);
         }
@@ -122,7 +123,8 @@ impl Repairer<'_> {
             let has_list = account.is_ok_and(|account| account.state != AccountState::Deleted);
             let key = keys::list_entry(user, id);
             if has_list && !head.deleted && tables.get(&key)?.is_none() {
-                let (to, at) = (ListTarget::Peer(peer.clone()), head.created_at);
+                let to = ListTarget::Peer(peer.clone());
+                let at = head.created_at;
                 let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
                 put_row(tables, key, row::encode_list_entry(&entry))?;
                 repairs.list_entries += 1;
@@ -169,7 +171,8 @@ impl Repairer<'_> {
             return Ok(());
         }
         let Some(mut asset) = self.read_asset(id)? else { return Ok(()) };
-        let (name, target) = (id.to_string(), &self.storage.blobs);
+        let name = id.to_string();
+        let target = &self.storage.blobs;
         let mut is_stored = target.open(&name)?.is_some();
         for source in &self.sources {
             is_stored = is_stored || copy_blob(source, target, &name, &asset)?;
@@ -194,7 +197,8 @@ fn copy_blob(
 ) -> Result<bool, StoreError> {
     let blob = source.open(name).ok().flatten();
     let Some(blob) = blob.filter(|blob| blob.bytes() == asset.size) else { return Ok(false) };
-    let (mut writer, mut hash) = (target.create(name)?, Context::new(&SHA256));
+    let mut writer = target.create(name)?;
+    let mut hash = Context::new(&SHA256);
     for offset in (0..asset.size).step_by(COPY_BYTES as usize) {
         let length = COPY_BYTES.min(asset.size - offset) as usize;
         let Ok(bytes) = blob.read(offset, length) else { return Ok(false) };

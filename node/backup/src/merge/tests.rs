@@ -99,7 +99,8 @@ impl Disaster {
             raft::bootstrap_log(&journal, group, &initial_state()).expect("there is no log yet");
         }
         tables.flush().expect("writable");
-        let (password_hash, origin) = ("hash".to_owned(), AccountOrigin::Password);
+        let password_hash = "hash".to_owned();
+        let origin = AccountOrigin::Password;
         let command = UserCommand::Create { password_hash, origin };
         let create = Command::User { user: self.sender.clone(), command };
         let message = SendMessage {
@@ -124,7 +125,8 @@ impl Disaster {
 
     /// Writes a backup from before the message, whose only user is `receiver` with `account`.
     fn write_backup(&self, account: Bytes) -> RestoreSource {
-        let (dir, key) = (self.dir.path().join("backups"), self.dir.path().join("backup.key"));
+        let dir = self.dir.path().join("backups");
+        let key = self.dir.path().join("backup.key");
         fs::write(&key, [1; 32]).expect("writable");
         let mut repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
         let mut groups = Vec::new();
@@ -160,7 +162,8 @@ impl Disaster {
         backup: Option<RestoreSource>,
         accept_loss: &[u32],
     ) -> Result<(MergeResult, Arc<dyn Tables>), Error> {
-        let (survivors, accept_loss) = (vec![self.survivor.clone()], accept_loss.iter().copied());
+        let survivors = vec![self.survivor.clone()];
+        let accept_loss = accept_loss.iter().copied();
         let sources = MergeSources { survivors, backup, accept_loss: accept_loss.collect() };
         let config = node_config(self.dir.path(), name, 1);
         let result = merge(&sources, &config, None, false)?;
@@ -233,7 +236,8 @@ fn asset_is_granted_to_each_conversation_that_references_it() {
     }
     put(keys::attachment(after, lost, Seq(2)), Bytes::new());
 
-    let (config, mut repairs) = (bootstrap(&node_config), MergeRepairs::default());
+    let config = bootstrap(&node_config);
+    let mut repairs = MergeRepairs::default();
     let repairer =
         Repairer { storage: &storage, sources: Vec::new(), config: &config, node: NodeId(1) };
     repairer.run(&mut repairs).expect("writable");
@@ -247,7 +251,8 @@ fn asset_is_granted_to_each_conversation_that_references_it() {
 #[test]
 fn node_of_a_larger_new_cluster_keeps_only_the_shards_placed_on_it() {
     let disaster = Disaster::new();
-    let (survivors, accept_loss) = (vec![disaster.survivor.clone()], [disaster.lost.0].into());
+    let survivors = vec![disaster.survivor.clone()];
+    let accept_loss = [disaster.lost.0].into();
     let config = node_config(disaster.dir.path(), "new", 2);
     let sources = MergeSources { survivors, backup: None, accept_loss };
     merge(&sources, &config, None, false).expect("the loss is accepted");

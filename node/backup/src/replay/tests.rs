@@ -266,7 +266,8 @@ fn fixture_with_split(sent_at_ms: u64) -> Fixture {
     let mut archive = fixture.repo.archive();
     let mut last =
         archive.read_manifest(&archive::ArchiveSegment::new(90, 150, 1).id).expect("intact");
-    let (first_slot, unsplit) = (direct().slot(), last.groups[1].clone());
+    let first_slot = direct().slot();
+    let unsplit = last.groups[1].clone();
     last.groups[1].end_slot = first_slot;
     last.groups.push(GroupSection {
         group: NEW_GROUP.0,

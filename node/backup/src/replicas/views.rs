@@ -101,8 +101,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn view_is_closed_after_a_missed_page_when_idle_or_beyond_the_limit() {
-        let (mut views, reader) =
-            (OpenViews::default(), || PageReader::new(Box::new(NoRows), None));
+        let mut views = OpenViews::default();
+        let reader = || PageReader::new(Box::new(NoRows), None);
         views.insert(1, 4, reader());
         assert!(views.take(1, 3).is_none(), "the response with page 3 was lost");
         assert!(views.take(1, 4).is_none());

@@ -173,7 +173,8 @@ fn prune_removes_only_unreferenced_chunks() {
     let mut repo = fixture.repo(1);
     let put = |repo: &mut BackupRepository, chunk: Chunk| repo.put(&chunk).expect("written");
     let shared = put(&mut repo, rows(1));
-    let (old, new) = (put(&mut repo, rows(2)), put(&mut repo, rows(3)));
+    let old = put(&mut repo, rows(2));
+    let new = put(&mut repo, rows(3));
     let asset_data = put(&mut repo, data_chunk(4));
     let data_chunks = Some(vec![DataChunkRef { name: asset_data.name, bytes: asset_data.bytes }]);
     let asset = chat::AssetId::new([1; 16]);
@@ -199,7 +200,8 @@ fn burst_of_backups_does_not_displace_earlier_days() {
     let fixture = Fixture::new();
     let mut repo = fixture.repo(1);
     let chunk = repo.put(&rows(1)).expect("written");
-    let (hour, busy) = (3_600_000, 3 * DAY);
+    let hour = 3_600_000;
+    let busy = 3 * DAY;
     for (id, at_ms) in (0..).zip([DAY, 2 * DAY, busy, busy + hour, busy + 2 * hour]) {
         backup_at(&mut repo, &format!("{id}"), vec![chunk], (at_ms, at_ms + 1));
     }
@@ -242,15 +244,17 @@ fn future_dated_backup_is_pruned_first() {
     // With a log archive, later start times stay a year ahead. The end times still show that the
     // backups are a day apart.
     let mut with_archive = without_archive;
-    (with_archive[2], with_archive[3].0, with_archive[4].0) =
-        ((ahead + 1, 3 * DAY), ahead + 2, ahead + 3);
+    with_archive[2] = (ahead + 1, 3 * DAY);
+    with_archive[3].0 = ahead + 2;
+    with_archive[4].0 = ahead + 3;
     assert_eq!(retained(4, with_archive), ["2", "3", "4", "5"]);
 }
 
 #[test]
 fn no_chunk_is_removed_while_a_backup_with_another_key_exists() {
     let fixture = Fixture::new();
-    let (mut own, mut foreign) = (fixture.repo(1), fixture.repo(2));
+    let mut own = fixture.repo(1);
+    let mut foreign = fixture.repo(2);
     let chunk = foreign.put(&rows(1)).expect("written");
     backup(&mut foreign, "0", vec![chunk], vec![]);
     for id in ["1", "2"] {

@@ -39,7 +39,8 @@ pub async fn scrub_journal(raft: Raft, damages: CorruptionReports) {
 /// Checks every segment once and returns the number of damaged ones.
 pub(crate) async fn scrub_round(raft: &Raft, damages: &CorruptionReports) -> usize {
     let mut limiter = ByteRateLimiter::new(BYTES_PER_SECOND);
-    let (mut segment_number, mut damaged) = (0, 0);
+    let mut segment_number = 0;
+    let mut damaged = 0;
     while let Some(scrub) = raft.scrub_journal(segment_number) {
         segment_number = scrub.segment();
         let location = segment_label(segment_number);

@@ -60,7 +60,8 @@ const HOUR: Duration = Duration::from_secs(60 * 60);
 
 /// Runs the scrubber for `time` and then drops it, like a killed process.
 async fn run_scrub_for(tables: &Arc<RecordingTables>, clock: &Arc<TokioClock>, time: Duration) {
-    let (tables, clock) = (Arc::clone(tables), Arc::clone(clock));
+    let tables = Arc::clone(tables);
+    let clock = Arc::clone(clock);
     let scrub = scrub_rows(tables, ClusterView::for_test(), clock, CorruptionReports::default());
     let result = tokio::time::timeout(time, scrub).await;
     assert!(result.is_err(), "the scrubber never returns");
@@ -68,8 +69,8 @@ async fn run_scrub_for(tables: &Arc<RecordingTables>, clock: &Arc<TokioClock>, t
 
 #[tokio::test(start_paused = true)]
 async fn every_slot_is_checked_within_a_day_despite_restarts() {
-    let (tables, clock) =
-        (Arc::new(RecordingTables::default()), Arc::new(TokioClock(Instant::now())));
+    let tables = Arc::new(RecordingTables::default());
+    let clock = Arc::new(TokioClock(Instant::now()));
     for _ in 0..4 {
         run_scrub_for(&tables, &clock, 6 * HOUR).await;
     }
@@ -78,14 +79,15 @@ async fn every_slot_is_checked_within_a_day_despite_restarts() {
     assert_eq!(slots.len(), usize::from(chat::SLOTS), "every slot was checked");
     // Allow for the first hour of the next round, and for the unsaved progress that each restart
     // repeats.
-    let (hour, repeated) = (usize::from(chat::SLOTS / 23), usize::from(4 * CHECKPOINT_SLOTS));
+    let hour = usize::from(chat::SLOTS / 23);
+    let repeated = usize::from(4 * CHECKPOINT_SLOTS);
     assert!(checked.len() <= slots.len() + hour + repeated, "{} slot checks", checked.len());
 }
 
 #[tokio::test(start_paused = true)]
 async fn scrub_catches_up_after_downtime_at_a_bounded_rate() {
-    let (tables, clock) =
-        (Arc::new(RecordingTables::default()), Arc::new(TokioClock(Instant::now())));
+    let tables = Arc::new(RecordingTables::default());
+    let clock = Arc::new(TokioClock(Instant::now()));
     run_scrub_for(&tables, &clock, HOUR).await;
     let before = tables.slots.lock().len();
     tokio::time::advance(48 * HOUR).await;
@@ -102,10 +104,12 @@ fn a_round_fits_into_a_day_even_if_reading_takes_half_of_it() {
         999 => Duration::from_secs(250),
         _ => Duration::from_millis(2500),
     };
-    let (mut now, mut read) = (Duration::ZERO, Duration::ZERO);
+    let mut now = Duration::ZERO;
+    let mut read = Duration::ZERO;
     for slot in 0..chat::SLOTS {
         let interval = slot_interval(ROUND_DURATION.saturating_sub(now), chat::SLOTS - slot);
-        (now, read) = (now + interval.max(read_time(slot)), read + read_time(slot));
+        now += interval.max(read_time(slot));
+        read += read_time(slot);
     }
     assert!(read > 12 * HOUR && now < DAY, "{read:?} of {now:?}");
 }

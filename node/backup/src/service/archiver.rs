@@ -85,7 +85,8 @@ impl BackupService {
 
     async fn append_due_segments(&self, interval: Duration) {
         let deps = &self.0.deps;
-        let (mut last, mut appended) = (Instant::now(), AppendedBytes::default());
+        let mut last = Instant::now();
+        let mut appended = AppendedBytes::default();
         appended.record(deps.config.node, deps.raft.bytes_appended());
         loop {
             sleep(POLL_INTERVAL.min(interval)).await;
@@ -106,7 +107,8 @@ impl BackupService {
     async fn poll_remote_shards(&self, appended: &mut AppendedBytes) {
         let config = self.0.deps.configured.borrow().clone();
         let Some(config) = config else { return };
-        let (mut indexes, mut totals) = (BTreeMap::new(), BTreeMap::new());
+        let mut indexes = BTreeMap::new();
+        let mut totals = BTreeMap::new();
         for status in self.0.deps.replicas.remote_statuses(&config).await {
             indexes.insert(GroupId(status.group), status.applied.index);
             totals.insert(status.node, status.node_bytes_appended);
@@ -244,7 +246,8 @@ mod tests {
 
     #[test]
     fn segment_is_due_early_when_the_logs_of_any_node_grow() {
-        let (mut appended, half) = (AppendedBytes::default(), UNARCHIVED_BYTES_MAX / 2);
+        let mut appended = AppendedBytes::default();
+        let half = UNARCHIVED_BYTES_MAX / 2;
         for (node, total) in [(1, 0), (1, half), (2, 9 * half), (2, 10 * half), (2, 0)] {
             appended.record(node, total);
             assert!(!appended.is_over_limit());

@@ -49,7 +49,8 @@ impl BackupService {
             let position: &mut (u64, u64) = positions.entry(GroupId(section.group)).or_default();
             *position = (section.term, section.users_index).max(*position);
         }
-        let (at_ms, history_epoch) = (plan.at_ms(), plan.manifest.history_epoch);
+        let at_ms = plan.at_ms();
+        let history_epoch = plan.manifest.history_epoch;
         Ok(Some(BackupExtent { at_ms, history_epoch, positions }))
     }
 
@@ -66,9 +67,11 @@ impl BackupService {
         shards: BTreeMap<GroupId, Range<u16>>,
         blobs: BlobStore,
     ) -> Result<(), Error> {
-        let (plan, deps) = (self.plan_newest().await?, &self.0.deps);
+        let plan = self.plan_newest().await?;
+        let deps = &self.0.deps;
         let cluster = deps.configured.borrow().clone().expect("the repository was opened with it");
-        let (config, tables) = (deps.config.clone(), Arc::clone(&deps.tables));
+        let config = deps.config.clone();
+        let tables = Arc::clone(&deps.tables);
         blocking(move || {
             copy_shards(&plan, (&config, &cluster), &shards, &*tables)?;
             let is_lost = |slot: u16| shards.values().any(|slots| slots.contains(&slot));
@@ -79,7 +82,8 @@ impl BackupService {
     }
 
     async fn plan_newest(&self) -> Result<RestorePlan, Error> {
-        let (repo, config) = (self.open_repository().await?, &self.0.deps.config);
+        let repo = self.open_repository().await?;
+        let config = &self.0.deps.config;
         let dir = config.backup.dir(&config.data);
         let source = RestoreSource { key: default_key_path(&dir), dir, backup: None, to_ms: None };
         let plan = blocking(move || plan_with_repository(&source, repo)).await?;

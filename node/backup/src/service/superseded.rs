@@ -57,7 +57,8 @@ impl BackupService {
         let Some(cluster) = cluster.filter(|_| self.status().newest_at_ms.is_some()) else {
             return Ok(Vec::new());
         };
-        let (repo, marker) = (self.open_repository().await?, self.mirror_marker_path());
+        let repo = self.open_repository().await?;
+        let marker = self.mirror_marker_path();
         let mirror = self.0.deps.config.backup.copy_to.clone();
         let only_mirrored = request.only_mirrored;
         blocking(move || {
@@ -90,7 +91,8 @@ impl BackupService {
             return Ok(());
         }
         let mut archive_index = self.0.archive.lock().await;
-        let (repo, path) = (self.open_repository().await?, unfinished.clone());
+        let repo = self.open_repository().await?;
+        let path = unfinished.clone();
         let removed = blocking(move || {
             let lock = repo.lock()?;
             File::create(&path).map_err(Error::io(&path))?;
@@ -109,7 +111,8 @@ impl BackupService {
     /// Returns the time before which backups are superseded, if this node has anything that old.
     async fn find_superseded(&self, own: &[BackupTimes]) -> Result<Option<u64>, Error> {
         let deps = &self.0.deps;
-        let (keep, now_ms) = (deps.config.backup.keep, deps.clock.now().0);
+        let keep = deps.config.backup.keep;
+        let now_ms = deps.clock.now().0;
         let every_ms = deps.config.backup.every_seconds.saturating_mul(1000);
         let dir = deps.config.backup.dir(&deps.config.data);
         let segments = blocking(move || archive::list_segments(&dir)).await?;

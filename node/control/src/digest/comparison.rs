@@ -274,7 +274,8 @@ impl ComparisonTask {
     /// Clears the group's recorded divergence if this comparison, in which all digests matched,
     /// resolves it.
     async fn clear_if_resolved(&self, group: &Group, digests: &ReplicaDigests) {
-        let (id, replicas) = (group.id(), replicas(group));
+        let id = group.id();
+        let replicas = replicas(group);
         let divergence = self.digests.divergence(id);
         if divergence.is_some_and(|divergence| divergence.is_resolved_by(digests, &replicas)) {
             self.digests.clear_divergence(id);

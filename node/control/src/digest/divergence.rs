@@ -63,7 +63,8 @@ pub(super) fn differing_replicas(digests: &ReplicaDigests) -> BTreeSet<NodeId> {
 
 /// Returns the first slots whose digests differ between two replicas.
 pub(super) fn differing_slots(one: &[(u16, u64)], other: &[(u16, u64)]) -> Vec<u16> {
-    let (one, other): (BTreeSet<_>, BTreeSet<_>) = (one.iter().collect(), other.iter().collect());
+    let one: BTreeSet<_> = one.iter().collect();
+    let other: BTreeSet<_> = other.iter().collect();
     let slots: BTreeSet<u16> = one.symmetric_difference(&other).map(|(slot, _)| *slot).collect();
     slots.into_iter().take(REPORTED_SLOTS_MAX).collect()
 }

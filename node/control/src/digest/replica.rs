@@ -295,7 +295,8 @@ impl DigestService {
     /// Logs and records a divergence, and keeps the replicas in the minority from leading.
     pub(super) fn record_divergence(&self, divergence: Divergence) {
         let is_local = divergence.differing.contains(&self.0.node);
-        let (group, index) = (divergence.group, divergence.index);
+        let group = divergence.group;
+        let index = divergence.index;
         let description = divergence.describe();
         let digests =
             divergence.digests.iter().map(|(node, digest)| format!("node {node}: {digest}"));

@@ -19,7 +19,8 @@ pub(super) fn for_new_node(
     route_to: Option<SocketAddr>,
 ) -> Result<NodeSpec, IdentityError> {
     let addresses = resolve_addresses(config, None, route_to)?;
-    let (zone, weight) = (config.advertise.zone.clone(), config.advertise.weight);
+    let zone = config.advertise.zone.clone();
+    let weight = config.advertise.weight;
     Ok(NodeSpec { addresses, zone, weight })
 }
 
@@ -73,7 +74,8 @@ fn resolve_addresses(
                 ))),
             }
         };
-    let (listen, configured) = (&config.listen, &config.advertise);
+    let listen = &config.listen;
+    let configured = &config.advertise;
     Ok(Addresses {
         client: resolve(
             &configured.client,

@@ -160,7 +160,8 @@ pub fn init_cluster_with_key(
         backup_key: Some(backup.clone()),
         ..AdmissionState::default()
     };
-    let (shards, replication) = (config.cluster.shard_count(), config.cluster.replication);
+    let shards = config.cluster.shard_count();
+    let replication = config.cluster.replication;
     let state = BootstrapState { shards, replication, node, admission };
     let state = serde_json::to_string(&state).expect("plain fields always serialize");
     super::create_private_dir(data)

@@ -57,7 +57,8 @@ pub fn renew_if_due(
     cluster: &ClusterConfig,
     now_ms: u64,
 ) -> Result<Option<RenewalResult>, IdentityError> {
-    let (id, admission) = (NodeId(config.node), &cluster.admission);
+    let id = NodeId(config.node);
+    let admission = &cluster.admission;
     let Some(node) = cluster.nodes.get(&id).filter(|_| !config.is_static_cluster()) else {
         return Ok(None);
     };
@@ -75,8 +76,8 @@ pub fn renew_if_due(
     let advertised_addresses = addresses::current(config, Some(cluster), &[]);
     let advertised_addresses = advertised_addresses.as_ref().unwrap_or(&node.addresses);
     let names = addresses::certificate_names(config, &advertised_addresses.client, None);
-    let (generation, requested_at_ms) =
-        (admission.trust.generation, admission.trust.renewal_requests.get(&id).copied());
+    let generation = admission.trust.generation;
+    let requested_at_ms = admission.trust.renewal_requests.get(&id).copied();
     let is_current = |previous: &CertificateRecord| {
         let has_all_names = names.iter().all(|name| previous.names.contains(name));
         has_all_names && !needs_renewal(&previous.status, generation, requested_at_ms, now_ms)
@@ -88,7 +89,8 @@ pub fn renew_if_due(
             issue_certificates(config, cluster, ca, &names, (now_ms, expires_at_ms))?;
             // Never earlier than the renewal request, even if this node's clock is behind.
             let issued_at_ms = now_ms.max(requested_at_ms.unwrap_or(0));
-            let (issuer, trusts) = (generation, Vec::new());
+            let issuer = generation;
+            let trusts = Vec::new();
             CertificateRecord {
                 status: CertificateStatus { issuer, trusts, issued_at_ms, expires_at_ms },
                 names,
@@ -113,7 +115,8 @@ fn issue_certificates(
     names: &[String],
     (now_ms, until_ms): (u64, u64),
 ) -> Result<(), IdentityError> {
-    let (cluster, files) = (cluster.cluster.as_str(), IdentityPaths::in_data_dir(&config.data));
+    let cluster = cluster.cluster.as_str();
+    let files = IdentityPaths::in_data_dir(&config.data);
     let signer = CertificateAuthority::from_pem(cluster, &ca.certificate, &ca.key)?;
     let key = load_node_key(&files.key)?.public_key();
     let validity = Validity { from_ms: now_ms.saturating_sub(millis(CLOCK_SKEW_MAX)), until_ms };
@@ -274,7 +277,8 @@ mod tests {
     fn ca_rotation_trusts_both_cas_and_cross_signs_for_old_clients() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (config, mut cluster) = init_test_cluster(dir.path());
-        let (files, now) = (IdentityPaths::in_data_dir(&config.data), 1_700_000_000_000);
+        let files = IdentityPaths::in_data_dir(&config.data);
+        let now = 1_700_000_000_000;
         let first = renew(&config, &cluster, now);
         let old = cluster.admission.ca.clone().expect("bootstrap creates a CA");
         let signer = CertificateAuthority::from_pem("synod", &old.certificate, &old.key)

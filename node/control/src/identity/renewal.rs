@@ -104,7 +104,8 @@ impl TlsEndpoints {
 /// # Errors
 /// If a file is unreadable or invalid.
 pub fn load_peer_identity(tls: &TlsConfig) -> Result<peer::PeerIdentity, TlsFileError> {
-    let (chain, key) = (read(&tls.peer_certificate)?, read(&tls.peer_key)?);
+    let chain = read(&tls.peer_certificate)?;
+    let key = read(&tls.peer_key)?;
     Ok(peer::PeerIdentity::from_pem(&chain, &key, &read(&tls.ca_file)?)?)
 }
 
@@ -120,7 +121,8 @@ impl CertificateRenewer {
         let mut installed_public = cluster_config::AcmeState::default();
         let mut loaded = None;
         loop {
-            let (now, read_at) = (self.clock.certificate_time(), Instant::now());
+            let now = self.clock.certificate_time();
+            let read_at = Instant::now();
             match self.endpoints.browsers.rotate_if_due(now.0) {
                 Ok(true) => tracing::info!("issued a new self-signed certificate for browsers"),
                 Ok(false) => {}

@@ -14,7 +14,8 @@ fn config(dir: &Path) -> Config {
 }
 
 fn init_in(dir: &Path) -> NewCluster {
-    let (clock, entropy) = (ManualClock::at(1), SeededEntropy::new(7));
+    let clock = ManualClock::at(1);
+    let entropy = SeededEntropy::new(7);
     init_cluster(&config(dir), 2, &clock, &entropy).expect("an empty directory")
 }
 

@@ -76,7 +76,9 @@ impl JoinToken {
                 .decode(part)
                 .map_err(|_| IdentityError::InvalidToken("a part is not base64url"))
         };
-        let (secret, ca_der, addresses) = (part()?, part()?, part()?);
+        let secret = part()?;
+        let ca_der = part()?;
+        let addresses = part()?;
         let secret = secret
             .try_into()
             .map_err(|_| IdentityError::InvalidToken("the secret is not 32 bytes long"))?;

@@ -21,7 +21,8 @@ impl MembershipController {
         let mut agreed_at = Instant::now();
         loop {
             sleep(RECONCILE_INTERVAL).await;
-            let (config, journal) = (self.meta.config(), self.raft.journal_stats());
+            let config = self.meta.config();
+            let journal = self.raft.journal_stats();
             let (Some(node), Some(free)) = (config.nodes.get(&self.node), journal.free_bytes)
             else {
                 continue;

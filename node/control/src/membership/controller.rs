@@ -152,7 +152,8 @@ async fn next_commands(
     moves: &mut StuckMoves,
     controller: &MembershipController,
 ) -> Vec<Command> {
-    let (is_reachable, now) = (move |node: NodeId| controller.is_reachable(node), Instant::now());
+    let is_reachable = move |node: NodeId| controller.is_reachable(node);
+    let now = Instant::now();
     let mut state_changes = tracker.state_changes(config, is_reachable, now);
     state_changes.extend(moves.check(config, is_reachable, controller.snapshot_bytes_per_s, now));
     if !state_changes.is_empty() {
@@ -288,7 +289,8 @@ mod tests {
     fn unreachable_node_becomes_lost_and_ready_when_it_returns() {
         let mut config = cluster();
         let after = config.settings.repair_after;
-        let (mut tracker, start) = (UnreachableNodes::default(), Instant::now());
+        let mut tracker = UnreachableNodes::default();
+        let start = Instant::now();
         let is_reachable = |node: NodeId| node != NodeId(2);
         assert_eq!(tracker.state_changes(&config, is_reachable, start), []);
         assert_eq!(
@@ -321,11 +323,15 @@ mod tests {
 
     #[test]
     fn move_that_takes_too_long_is_given_up_and_its_node_is_tried_again_later() {
-        let (mut config, group, node) = (cluster(), GroupId(1), NodeId(4));
+        let mut config = cluster();
+        let group = GroupId(1);
+        let node = NodeId(4);
         config.nodes.insert(node, config.nodes[&NodeId(1)].clone());
         let shard = config.shards.get_mut(&group).expect("present");
-        (shard.moving, shard.size.bytes) = (Some([1, 2, 4].map(NodeId).into()), 40 << 20);
-        let (mut moves, start) = (StuckMoves::default(), Instant::now());
+        shard.moving = Some([1, 2, 4].map(NodeId).into());
+        shard.size.bytes = 40 << 20;
+        let mut moves = StuckMoves::default();
+        let start = Instant::now();
         let mut check = |config: &ClusterConfig, seconds, has_quorum: bool| {
             moves.check(config, |_| has_quorum, 64 << 20, start + Duration::from_secs(seconds))
         };
@@ -343,7 +349,8 @@ mod tests {
     fn becoming_reachable_resets_the_timer() {
         let config = cluster();
         let after = config.settings.repair_after;
-        let (mut tracker, start) = (UnreachableNodes::default(), Instant::now());
+        let mut tracker = UnreachableNodes::default();
+        let start = Instant::now();
         let is_reachable = |node: NodeId| node != NodeId(2);
         tracker.state_changes(&config, is_reachable, start);
         tracker.state_changes(&config, |_| true, start + after / 2);
@@ -365,7 +372,8 @@ mod tests {
                 decommissions.defer_removals_for_clients(config, &mut commands, |_| reachable, now);
                 commands
             };
-        let (mut decommissions, start) = (Decommissions::default(), Instant::now());
+        let mut decommissions = Decommissions::default();
+        let start = Instant::now();
         let drained_at = start + DRAIN_PERIOD + DRAIN_GRACE_PERIOD;
         config.nodes.get_mut(&NodeId(2)).expect("present").state = NodeState::Leaving;
         assert_eq!(filtered(&mut decommissions, &config, true, start), []);

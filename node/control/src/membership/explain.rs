@@ -431,7 +431,8 @@ impl GroupFacts<'_> {
 
     fn check_split(&self) -> Finding {
         let split = self.config.shards.get(&self.group)?.splitting.as_ref()?;
-        let (first, last) = (split.slots.start, split.slots.end - 1);
+        let first = split.slots.start;
+        let last = split.slots.end - 1;
         let details = vec![
             format!("slots {first} to {last} are being split off into group {}", split.to),
             "the voters do not change until that group is serving, which takes about a second"

@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn level_rises_after_all_nodes_support_it_for_the_grace_period() {
-        let (mut timer, start) = (GraceTimer::default(), Instant::now());
+        let mut timer = GraceTimer::default();
+        let start = Instant::now();
         let mut observe = |common, after| {
             timer.observe(
                 FeatureLevel::FIRST,
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn unreachable_node_or_changed_level_restarts_the_grace_period() {
-        let (mut timer, start) = (GraceTimer::default(), Instant::now());
+        let mut timer = GraceTimer::default();
+        let start = Instant::now();
         let mut observe = |common, after| {
             timer.observe(
                 FeatureLevel::FIRST,

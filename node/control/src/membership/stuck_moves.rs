@@ -34,7 +34,8 @@ impl StuckMoves {
         snapshot_bytes_per_s: u64,
         now: Instant,
     ) -> Vec<Command> {
-        let (before, mut commands) = (std::mem::take(self), Vec::new());
+        let before = std::mem::take(self);
+        let mut commands = Vec::new();
         for group in config.groups() {
             let voters = config.replicas(group);
             // Without a quorum no move succeeds, and that is not the receiver's fault.

@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn copy_from_before_a_split_provides_only_slots_without_a_later_copy() {
         let backup = copy(Backup, 1, 0..20, (5, 50));
-        let (parent, child) = (copy(Node(1), 1, 0..10, (5, 70)), copy(Node(2), 2, 10..20, (1, 61)));
+        let parent = copy(Node(1), 1, 0..10, (5, 70));
+        let child = copy(Node(2), 2, 10..20, (1, 61));
         assert_eq!(sources(&[backup.clone(), parent]), [Some(vec![Node(1)]), Some(vec![Backup])]);
         assert_eq!(sources(&[backup, child]), [Some(vec![Backup]), Some(vec![Node(2)])]);
         // Shard 2 was split into a group that the cluster config does not list yet.

@@ -101,7 +101,8 @@ impl LoadTracker {
         let halves = divide(&self.slots, &sampler.restart(self.group));
         let smaller = halves.lower_bytes.min(halves.upper_bytes) * sampler.stride();
         if 2 * smaller < sampler.busy_rate * elapsed.as_secs() {
-            (self.busy_windows, self.boundary) = (0, None);
+            self.busy_windows = 0;
+            self.boundary = None;
             return;
         }
         self.busy_windows += 1;
@@ -141,7 +142,8 @@ mod tests {
     /// sender `message(n)`.
     async fn boundaries(windows: &[u16], message: fn(u16) -> (u16, u16)) -> Vec<Option<u16>> {
         let sampler = LoadSampler::new(BUSY_RATE);
-        let (mut tracker, mut found) = (LoadTracker::start(&sampler, GROUP, 0..1000), Vec::new());
+        let mut tracker = LoadTracker::start(&sampler, GROUP, 0..1000);
+        let mut found = Vec::new();
         for count in windows {
             let samples = (0..*count).map(message).map(|(slot, n)| (slot, user(&format!("u{n}"))));
             sampler.samples.lock().insert(GROUP, samples.collect());

@@ -64,7 +64,8 @@ impl SizeTracker {
             return false;
         }
         let Some(halves) = self.base.halves else { return true };
-        let (scanned, bytes) = (halves.total_bytes(), self.size(progress).bytes);
+        let scanned = halves.total_bytes();
+        let bytes = self.size(progress).bytes;
         let awaits_split = threshold.is_some_and(|threshold| {
             scanned <= threshold
                 && bytes > threshold
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn crossing_the_threshold_starts_one_scan_whose_result_is_reported() {
-        let (now, threshold) = (Instant::now(), Some(1000 * MIB));
+        let now = Instant::now();
+        let threshold = Some(1000 * MIB);
         let mut tracker = SizeTracker::new(scanned(900), at(1, 0), now);
         assert!(!tracker.is_scan_due(at(2, 100), threshold, now));
         assert!(tracker.is_scan_due(at(3, 101), threshold, now));

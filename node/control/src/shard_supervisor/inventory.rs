@@ -64,7 +64,8 @@ pub(super) fn read_stored(
     config: &ClusterConfig,
     tables: &dyn Tables,
 ) -> Result<BTreeMap<GroupId, StoredReplica>, FatalError> {
-    let (first, end) = (GroupId(1), GroupId(u32::MAX));
+    let first = GroupId(1);
+    let end = GroupId(u32::MAX);
     // An installation's marker holds the applied state that opening the replica will write.
     let ranges = [
         KeyRange::new(keys::installing(first), keys::installing(end)),
@@ -140,7 +141,8 @@ impl Inventory {
                     // a snapshot.
                     plan.slots = initial;
                 } else {
-                    (plan.mode, plan.needs_snapshot) = (StartMode::Snapshot, true);
+                    plan.mode = StartMode::Snapshot;
+                    plan.needs_snapshot = true;
                 }
             }
             if is_free(&taken, &plan.slots) {
@@ -155,7 +157,8 @@ impl Inventory {
     pub(super) fn unowned_ranges(&self, config: &ClusterConfig) -> Vec<KeyRange> {
         let mut claimed = self.claimed_slots();
         claimed.sort_by_key(|slots| slots.start);
-        let (mut ranges, mut next) = (Vec::new(), 0);
+        let mut ranges = Vec::new();
+        let mut next = 0;
         for slots in &claimed {
             if next < slots.start {
                 ranges.push(keys::slot_range(next, slots.start));

@@ -171,7 +171,8 @@ impl ShardSupervisor {
         if !is_placed_elsewhere(&config, id, self.membership.node) {
             return None;
         }
-        let (peers, request) = (&self.membership.peers, RemovalProofRequest { group: id.0 });
+        let peers = &self.membership.peers;
+        let request = RemovalProofRequest { group: id.0 };
         for &voter in config.replicas(id) {
             let response = peers.request(voter, &request, REQUEST_TIMEOUT).await;
             if let Ok(Some((term, node, index))) = response {

@@ -133,7 +133,8 @@ impl ShardSupervisor {
         if source != RepairSource::Replica {
             self.raft.discard_log(group, position).await?;
         }
-        let (tables, journal) = (Arc::clone(&self.tables), self.raft.journal().clone());
+        let tables = Arc::clone(&self.tables);
+        let journal = self.raft.journal().clone();
         let restarted = self.run_blocking(move || {
             match source {
                 RepairSource::Replica => {

@@ -47,7 +47,8 @@ impl RowCollector {
 
     /// Deletes a bounded number of rows. Blocks on the disk.
     pub(super) fn step(&mut self, tables: &dyn Tables) -> Result<(), StoreError> {
-        let (mut batch, mut bytes) = (Batch::new(), 0);
+        let mut batch = Batch::new();
+        let mut bytes = 0;
         for range in &mut self.0 {
             while batch.len() < STEP_ROWS_MAX && bytes < STEP_BYTES_MAX {
                 let Some(start) = range.next.take() else { break };

@@ -53,7 +53,8 @@ fn with_log(group: GroupId, last: Option<Position>, purged: Option<Position>) ->
 
 #[test]
 fn empty_replica_starts_only_where_its_shard_is_placed_or_moving() {
-    let (empty, mut config) = (Inventory::default(), config(&[]));
+    let empty = Inventory::default();
+    let mut config = config(&[]);
     assert_eq!(empty.empty_starts(&config, NODE), []);
     assert!(is_placed_elsewhere(&config, OTHER, NODE));
     config.shards.get_mut(&OTHER).expect("a shard").moving = Some([1, 2, 4].map(NodeId).into());
@@ -127,7 +128,8 @@ fn child_waits_until_its_parent_gives_up_the_slots() {
 
     config.shards.remove(&CHILD);
     let parent = config.shards.get_mut(&PARENT).expect("a shard");
-    (parent.slots, parent.replicas[2]) = (0..100, NODE);
+    parent.slots = 0..100;
+    parent.replicas[2] = NODE;
     parent.splitting = Some(Split { to: CHILD, slots: 50..100 });
     assert_eq!(with_stored(PARENT, 0..50).empty_starts(&config, NODE), expected, "unfinished");
     let only_parent = [plan(PARENT, 0..100, StartMode::Join, false)];
@@ -135,7 +137,8 @@ fn child_waits_until_its_parent_gives_up_the_slots() {
 }
 
 fn applied_row(slots: &Range<u16>) -> Bytes {
-    let (slots_from, slots_end) = (slots.start.into(), slots.end.into());
+    let slots_from = slots.start.into();
+    let slots_end = slots.end.into();
     row::encode_applied(&rows::AppliedState {
         index: 9,
         slots_from,
@@ -165,7 +168,8 @@ fn all_rows(tables: &MemoryTables) -> Vec<Row> {
 
 /// Runs up to `steps` steps of a new collector, and returns whether it is done.
 fn collect(tables: &MemoryTables, steps: usize) -> bool {
-    let (config, mut collector) = (config(&[]), RowCollector::default());
+    let config = config(&[]);
+    let mut collector = RowCollector::default();
     for _ in 0..steps {
         let stored = read_stored(&config, tables).expect("readable");
         collector.set_ranges(Inventory { stored, ..Inventory::default() }.unowned_ranges(&config));

@@ -69,8 +69,9 @@ struct QueueState {
 
 impl HintQueue {
     pub(super) fn new(session_id: u64, identity: &Identity, config: MailboxConfig) -> Self {
-        let (user, device, wants_counts) =
-            (identity.user.clone(), identity.device, AtomicBool::new(true));
+        let user = identity.user.clone();
+        let device = identity.device;
+        let wants_counts = AtomicBool::new(true);
         Self {
             session_id,
             user,

@@ -34,7 +34,8 @@ fn group() -> (ConversationId, ConversationKind) {
 }
 
 fn removal(name: &str) -> ShardEvent {
-    let (added, removed) = (Vec::new(), vec![user(name)]);
+    let added = Vec::new();
+    let removed = vec![user(name)];
     ShardEvent::Members { conversation: group().0, added, removed }
 }
 
@@ -177,17 +178,19 @@ fn directory_drops_disconnected_sessions() {
 #[tokio::test]
 async fn typing_stops_at_a_block_and_members_of_a_deleted_group_are_removed() {
     let (fake, state) = fake_delivery_node();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     fake.send_direct(&alice, "bob", "hello");
-    let (direct, team) =
-        (ConversationId::direct(&alice.user, &bob.user), fake.create_team(&alice, &bob));
+    let direct = ConversationId::direct(&alice.user, &bob.user);
+    let team = fake.create_team(&alice, &bob);
     let mailbox = state.session_registry.register(&alice);
     let notifier =
         crate::typing::TypingNotifier::new(state.session_registry.clone(), state.shards.clone());
     for (blocked, conversation, is_delivered) in
         [(true, direct, false), (true, team, true), (false, direct, true)]
     {
-        let (by, user) = (alice.user.clone(), bob.user.clone());
+        let by = alice.user.clone();
+        let user = bob.user.clone();
         fake.apply(direct, &chat::Command::SetBlock { by, user, blocked });
         let recipients = notifier.recipients(conversation, &bob.user).await.expect("memory");
         let typing = TypingEvent { conversation, user: bob.user.clone(), is_typing: true };
@@ -237,7 +240,8 @@ fn partial_messages_are_coalesced_and_bounded() {
 #[test]
 fn channel_post_is_shared_by_the_subscribers_and_reaches_no_other_session() {
     let (fake, state) = fake_delivery_node();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
     let [one, other, former] = [(); 3].map(|()| state.session_registry.register(&bob));
     let owner = state.session_registry.register(&alice);
@@ -266,7 +270,8 @@ fn channel_post_is_shared_by_the_subscribers_and_reaches_no_other_session() {
 fn subscription_ends_with_a_removal_a_deletion_or_a_gap_even_if_the_mailbox_is_full() {
     for cause in ["removal", "deletion", "gap", "gap elsewhere"] {
         let (fake, state) = fake_delivery_node();
-        let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+        let alice = fake.create_user("alice", 1);
+        let bob = fake.create_user("bob", 2);
         let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
         let fanout = Fanout::new(state.session_registry.clone());
         let mailbox = state.session_registry.register_with_capacity(&bob, 1);
@@ -274,7 +279,8 @@ fn subscription_ends_with_a_removal_a_deletion_or_a_gap_even_if_the_mailbox_is_f
         fake.send_in(id, &alice, None, "fills the mailbox");
         match cause {
             "removal" => {
-                let (added, removed) = (Vec::new(), vec![bob.user.clone()]);
+                let added = Vec::new();
+                let removed = vec![bob.user.clone()];
                 fanout.on_events(&[ShardEvent::Members { conversation: id, added, removed }]);
             }
             "deletion" => fanout.on_events(&[ShardEvent::GroupDeleted(id)]),
@@ -291,7 +297,8 @@ fn subscription_ends_with_a_removal_a_deletion_or_a_gap_even_if_the_mailbox_is_f
 #[tokio::test]
 async fn typing_in_a_channel_has_no_recipients() {
     let (fake, state) = fake_delivery_node();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
     let notifier =
         crate::typing::TypingNotifier::new(state.session_registry.clone(), state.shards.clone());

@@ -129,7 +129,8 @@ impl RemotePresence for PeerPresence {
         &self,
         users: Arc<[UserId]>,
     ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>> {
-        let (peers, others) = (self.peers.clone(), self.cluster.other_nodes());
+        let peers = self.peers.clone();
+        let others = self.cluster.other_nodes();
         let request = PresenceRequest { users, foreground_only: false };
         Box::pin(async move {
             let queries = others.into_iter().map(async |node| {
@@ -141,7 +142,8 @@ impl RemotePresence for PeerPresence {
     }
 
     fn any_online(&self, user: &UserId, foreground_only: bool) -> BoxFuture<'static, bool> {
-        let (peers, others) = (self.peers.clone(), self.cluster.other_nodes());
+        let peers = self.peers.clone();
+        let others = self.cluster.other_nodes();
         let request = PresenceRequest { users: Arc::new([user.clone()]), foreground_only };
         Box::pin(async move {
             let queries = others.into_iter().map(|node| is_online_at(&peers, node, &request));

@@ -105,7 +105,8 @@ impl EventBuffer {
     /// Returns the events of `group` after `checkpoint`, or `None` if this node has no state of it.
     pub(super) fn read(&self, group: GroupId, checkpoint: Option<u64>) -> Option<BufferTail> {
         let tail = self.with_ring(group, |ring| {
-            let (now, index) = (Instant::now(), ring.published_index);
+            let now = Instant::now();
+            let index = ring.published_index;
             ring.trim(now, self.retention());
             ring.read_at = Some(now);
             let batches = checkpoint.filter(|after| *after >= ring.stored_after).map(|after| {
@@ -131,10 +132,13 @@ impl ShardListener for EventBuffer {
         let Some(&last_index) = batch.indexes.last() else { return };
         self.with_ring(batch.group, |ring| {
             if ring.read_at.is_none() && !self.0.is_needed.load(Ordering::Relaxed) {
-                (ring.stored_after, ring.bytes) = (last_index, 0);
+                ring.stored_after = last_index;
+                ring.bytes = 0;
                 return ring.batches.clear();
             }
-            let (mut events, mut bytes, stored_at) = (Vec::new(), 0, Instant::now());
+            let mut events = Vec::new();
+            let mut bytes = 0;
+            let stored_at = Instant::now();
             for (index, event) in batch.indexes.iter().zip(batch.events) {
                 if let Some(size) = estimated_bytes(event) {
                     bytes += size;

@@ -76,7 +76,8 @@ impl RemoteEventPoller {
     pub async fn run(self, mut placement: watch::Receiver<()>) {
         let mut requested = self.feed.0.requested.subscribe();
         let mut subscriptions = Subscriptions::new();
-        let (mut remote, mut next_check) = (self.update_origins(), Instant::now());
+        let mut remote = self.update_origins();
+        let mut next_check = Instant::now();
         loop {
             let number = *requested.borrow_and_update();
             if next_check <= Instant::now() {
@@ -94,7 +95,8 @@ impl RemoteEventPoller {
             tokio::select! {
                 biased;
                 Ok(()) = placement.changed() => {
-                    (remote, next_check) = (self.update_origins(), Instant::now());
+                    remote = self.update_origins();
+                    next_check = Instant::now();
                 }
                 (node, response) = next_response(&mut subscriptions) => {
                     self.handle_response(&mut subscriptions, node, response);
@@ -211,7 +213,8 @@ impl RemoteEventPoller {
         }
         subscription.version += u64::from(poll.changes_users);
         if let Some(number) = poll.confirms {
-            (subscription.confirmed, subscription.has_initial_users) = (number, true);
+            subscription.confirmed = number;
+            subscription.has_initial_users = true;
         }
     }
 

@@ -107,13 +107,15 @@ impl RemoteEvent {
                 (!recipients.is_empty()).then_some(Self::Cursor(update, recipients))
             }
             ShardEvent::Members { conversation, added, removed } => {
-                let (added, removed) = (added.clone(), removed.clone());
+                let added = added.clone();
+                let removed = removed.clone();
                 Some(Self::Members { conversation: *conversation, added, removed })
             }
             ShardEvent::ChannelRead { conversation, user, device, read }
                 if users.contains(user) =>
             {
-                let (conversation, user) = (*conversation, user.clone());
+                let conversation = *conversation;
+                let user = user.clone();
                 Some(Self::ChannelRead { conversation, user, device: *device, read: *read })
             }
             ShardEvent::GroupDeleted(id) => Some(Self::GroupDeleted(*id)),

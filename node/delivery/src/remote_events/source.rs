@@ -91,7 +91,8 @@ impl RemoteEventSource {
 
     /// Returns the user set of a gateway, and forgets those of gateways that have stopped polling.
     fn find_subscriber(&self, from: NodeId, poll: &Poll) -> Option<Arc<Mutex<Subscriber>>> {
-        let (mut subscribers, now) = (self.subscribers.lock(), Instant::now());
+        let mut subscribers = self.subscribers.lock();
+        let now = Instant::now();
         if poll.version == 0 {
             let subscriber = Subscriber {
                 subscription: poll.subscription,
@@ -175,7 +176,9 @@ impl Scan<'_> {
         after: u64,
     ) -> Progress {
         let Some(batches) = batches else { return Progress { slots, index, events: None } };
-        let (mut events, mut bytes, mut last) = (Vec::new(), 0, after);
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut last = after;
         let stored = batches.iter().flat_map(|batch| &batch.events);
         for (at, event) in stored.filter(|(at, _)| *at > after) {
             if bytes > self.share && *at > last {

@@ -62,7 +62,8 @@ impl Topology for Arc<FakeTopology> {
     }
 
     fn poll(&self, node: NodeId, poll: Poll, wait: Duration) -> PollFuture {
-        let (source, this) = (Arc::clone(&self.sources.lock()[node.0 as usize]), Arc::clone(self));
+        let source = Arc::clone(&self.sources.lock()[node.0 as usize]);
+        let this = Arc::clone(self);
         Box::pin(async move {
             let response = source.answer(NodeId(9), poll).await;
             if this.loses_responses.load(Ordering::SeqCst) {
@@ -93,7 +94,8 @@ impl Fixture {
         let source =
             |buffer: &EventBuffer| RemoteEventSource::new(buffer.clone(), Arc::clone(&shared));
         *topology.sources.lock() = replicas.iter().map(source).collect();
-        let (feed, sessions) = (RemoteEvents::default(), SessionRegistry::default());
+        let feed = RemoteEvents::default();
+        let sessions = SessionRegistry::default();
         let poller = RemoteEventPoller {
             feed: feed.clone(),
             topology: shared,
@@ -222,7 +224,8 @@ async fn snapshot_on_the_source_is_a_gap_in_its_slots() {
 #[tokio::test(start_paused = true)]
 async fn split_is_a_gap_only_in_the_new_shard() {
     let fixture = Fixture::start().await;
-    let (alice, child) = (fixture.connect("alice").await, GroupId(2));
+    let alice = fixture.connect("alice").await;
+    let child = GroupId(2);
     for replica in &fixture.replicas {
         replica.on_started(child, 512..1024, 12);
         replica.on_slots_reduced(SHARD, 0..512);
@@ -263,7 +266,8 @@ async fn local_replica_counts_only_once_it_is_served_and_past_what_was_seen() {
 #[tokio::test(start_paused = true)]
 async fn replayed_split_does_not_hide_the_events_of_the_new_shard() {
     let fixture = Fixture::start().await;
-    let (alice, child) = (fixture.connect("alice").await, GroupId(2));
+    let alice = fixture.connect("alice").await;
+    let child = GroupId(2);
     let local = fixture.local_listener();
     fixture.serve_locally(vec![(SHARD, SLOTS)]);
     expect(&alice, &[], Some(SLOTS)).await;
@@ -303,7 +307,8 @@ async fn buffer_is_bounded_by_age_and_size_and_empty_unless_needed() {
 #[test]
 fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
     let fake = FakeCluster::new();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     let id = ConversationId::direct(&alice.user, &bob.user);
     fake.send_direct(&alice, "bob", "hello");
     let message = fake.messages(id, MessageRange::single(Seq(1))).expect("memory").remove(0);
@@ -335,7 +340,8 @@ fn only_suspensions_that_are_lifted_later_are_removed() {
 #[tokio::test(start_paused = true)]
 async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
     let fake = FakeCluster::new();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     let id = fake.create_news(&alice, &bob, chat::HistoryVisibility::All);
     fake.send_in(id, &alice, None, "post");
     let message = fake.messages(id, MessageRange::single(Seq(1))).expect("memory").remove(0);
@@ -353,7 +359,8 @@ async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
     assert!(RemoteEvent::select(&read, &[alice.user].into()).is_none());
 
     let fixture = Fixture::start().await;
-    let (staying, leaving) = (fixture.connect("bob").await, fixture.connect("carol").await);
+    let staying = fixture.connect("bob").await;
+    let leaving = fixture.connect("carol").await;
     staying.subscribe(id);
     leaving.subscribe(id);
     let removed = vec![user("carol")];

@@ -86,7 +86,8 @@ impl CursorHistory {
         let merged = &mut self.0[at];
         merged.indexes.0 = older.indexes.0;
         merged.user_hash = merged.user_hash.filter(|hash| older.user_hash == Some(*hash));
-        (merged.from, merged.to) = (merged.from.min(older.from), merged.to.max(older.to));
+        merged.from = merged.from.min(older.from);
+        merged.to = merged.to.max(older.to);
     }
 
     /// Returns the seq ranges that users other than `user` received or read after log index

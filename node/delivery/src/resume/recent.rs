@@ -73,7 +73,8 @@ pub struct RecentChanges {
 impl RecentChanges {
     /// Returns the index up to which each replica on this node has published its events.
     pub fn applied_indexes(&self) -> AppliedIndexes {
-        let (mut indexes, mut withheld) = (AppliedIndexes::new(), Vec::<u32>::new());
+        let mut indexes = AppliedIndexes::new();
+        let mut withheld = Vec::<u32>::new();
         for (group, shard) in self.shards.lock().iter() {
             let shard = shard.lock();
             indexes.insert(*group, shard.published_index);
@@ -165,7 +166,8 @@ impl RecentChanges {
         let mut shard = shard.lock();
         // Every conversation in which this batch moved a cursor is in `conversations`. So are those
         // of other shards that it added to a list, whose advances their own shard must record.
-        let (slots, was_split) = (shard.slots.clone(), !shard.unpublished_splits.is_empty());
+        let slots = shard.slots.clone();
+        let was_split = !shard.unpublished_splits.is_empty();
         let is_in_batch = |advance: &mut CursorAdvance| {
             conversations.contains(&advance.conversation)
                 && (was_split || slots.contains(&advance.conversation.slot()))
@@ -247,7 +249,8 @@ mod tests {
 
     #[test]
     fn token_from_before_a_split_falls_back_only_in_the_new_shard() {
-        let (alice, half) = (user("alice"), chat::SLOTS / 2);
+        let alice = user("alice");
+        let half = chat::SLOTS / 2;
         let (kept, moved) = match alice.slot() < half {
             true => (0..half, half..chat::SLOTS),
             false => (half..chat::SLOTS, 0..half),
@@ -260,8 +263,8 @@ mod tests {
         assert_eq!(recent.applied_indexes(), [(1, 7)].into(), "the batch is not published yet");
         recent.record_batch(ONE, 8, &BTreeSet::new());
         assert_eq!(recent.applied_indexes(), [(1, 8), (2, 8)].into());
-        let (before, after): (AppliedIndexes, AppliedIndexes) =
-            ([(1, 7)].into(), [(1, 8), (2, 8)].into());
+        let before: AppliedIndexes = [(1, 7)].into();
+        let after: AppliedIndexes = [(1, 8), (2, 8)].into();
         assert!(recent.covers(ONE, &before) && !recent.covers(GroupId(2), &before));
 
         // The user's shard adds one of the new shard's conversations to their list.
@@ -274,14 +277,18 @@ mod tests {
 
     #[test]
     fn cursor_changes_exclude_messages_from_before_a_member_joined() {
-        let (fake, recent) = (FakeCluster::new(), RecentChanges::default());
+        let fake = FakeCluster::new();
+        let recent = RecentChanges::default();
         fake.add_listener(recent.clone());
-        let (anna, ben, cara) =
-            (fake.create_user("anna", 1), fake.create_user("ben", 2), fake.create_user("cara", 3));
+        let anna = fake.create_user("anna", 1);
+        let ben = fake.create_user("ben", 2);
+        let cara = fake.create_user("cara", 3);
         let group = chat::GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
-        let (owner, members) = (anna.user.clone(), [ben.user.clone()].into());
-        let (name, history) = (String::new(), HistoryVisibility::All);
+        let owner = anna.user.clone();
+        let members = [ben.user.clone()].into();
+        let name = String::new();
+        let history = HistoryVisibility::All;
         fake.apply(
             id,
             &Command::CreateGroup {
@@ -297,7 +304,9 @@ mod tests {
             },
         );
         let read = |reader: &Identity, seq: u64| {
-            let (user, device, seq) = (reader.user.clone(), reader.device, Seq(seq));
+            let user = reader.user.clone();
+            let device = reader.device;
+            let seq = Seq(seq);
             fake.apply(
                 id,
                 &Command::Confirm {
@@ -319,7 +328,8 @@ mod tests {
         }
         let start = recent.applied_indexes();
         let after_ben = read(&ben, 2);
-        let (by, members) = (anna.user.clone(), [cara.user.clone()].into());
+        let by = anna.user.clone();
+        let members = [cara.user.clone()].into();
         fake.apply(id, &Command::AddMembers { by, members, passive: false });
         fake.send_in(id, &anna, None, "m4");
         let after_cara = read(&cara, 4);

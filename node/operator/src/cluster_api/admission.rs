@@ -71,7 +71,8 @@ pub(super) async fn join(
     };
     admin.require_known_secret(is_known, &Refusal::NoSuchJoinToken).await?;
     if !is_joining(&admin.meta.config(), identity) {
-        let (secret, node) = (sha256_fingerprint(&secret), request.node);
+        let secret = sha256_fingerprint(&secret);
+        let node = request.node;
         check_replaced_node_exists(&admin.meta.config(), secret)?;
         let command = Command::Admit { secret, identity, node, max_level: request.max_level };
         admin.execute("join token", &command).await?;
@@ -163,8 +164,8 @@ pub(super) async fn claim(
         )
         .into());
     }
-    let (secret, token_hash) =
-        (sha256_fingerprint(secret.as_bytes()), sha256_fingerprint(token.as_bytes()));
+    let secret = sha256_fingerprint(secret.as_bytes());
+    let token_hash = sha256_fingerprint(token.as_bytes());
     let is_known = |config: &ClusterConfig| {
         config.admission.operator(token_hash).is_some()
             || config.admission.claims.iter().any(|claim| claim.secret == secret)

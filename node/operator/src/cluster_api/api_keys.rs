@@ -45,7 +45,8 @@ pub(super) async fn create(
         return Err(invalid_field("scopes", "must not be empty; omit it for all scopes").into());
     }
     let key = api_keys::generate(&*admin.api.entropy);
-    let (secret, created_at_ms) = (api_keys::fingerprint(&key), admin.api.clock.now().0);
+    let secret = api_keys::fingerprint(&key);
+    let created_at_ms = admin.api.clock.now().0;
     let record = ApiKey {
         name: name.clone(),
         secret,

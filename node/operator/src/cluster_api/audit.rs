@@ -63,6 +63,8 @@ pub(super) async fn list(
 fn parse_cursor(text: &str) -> Option<AuditId> {
     let (at_ms, rest) = text.split_once('-')?;
     let (index, command) = rest.split_once('-')?;
-    let (at_ms, index, command) = (at_ms.parse().ok()?, index.parse().ok()?, command.parse().ok()?);
+    let at_ms = at_ms.parse().ok()?;
+    let index = index.parse().ok()?;
+    let command = command.parse().ok()?;
     Some(AuditId { at_ms, index, command })
 }

@@ -50,7 +50,8 @@ async fn collect_letters(
         reads.push(api.background.run(read_shard(api.shards.clone(), slots.clone())));
     }
     let results = join_all(reads).await;
-    let (mut letters, mut unresponsive_shards) = (Vec::new(), Vec::new());
+    let mut letters = Vec::new();
+    let mut unresponsive_shards = Vec::new();
     for ((group, _), result) in shards.iter().zip(results) {
         let (found, is_current) = result?;
         letters.extend(found);

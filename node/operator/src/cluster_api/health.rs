@@ -50,7 +50,8 @@ pub(super) async fn show(
     let nodes: Vec<NodeId> = admin.meta.config().nodes.keys().copied().collect();
     let requests: Vec<_> = nodes.iter().map(|node| fetch_report(&admin, *node)).collect();
     let answers = join_all(requests).await;
-    let (mut reports, mut unresponsive_nodes) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut unresponsive_nodes = Vec::new();
     for (node, answer) in nodes.iter().zip(answers) {
         match answer {
             Some(report) => reports.push(report),

@@ -40,7 +40,8 @@ pub(super) async fn show(
         duration_us: record.duration_us.into(),
         count: record.count,
     });
-    let (node, now_us) = (admin.api.node, admin.api.clock.now_us());
+    let node = admin.api.node;
+    let now_us = admin.api.clock.now_us();
     Ok(Json(NodeTrace { message: id, node, now_us, stages: stages.collect() }))
 }
 

@@ -44,7 +44,8 @@ pub(super) async fn set_state(
     ApiJson(request): ApiJson<SetNodeStateRequest>,
 ) -> Result<Json<NodeStateChange>, ApiError> {
     let node: NodeId = node.parse().map_err(|_| invalid_field("node", "must be a number"))?;
-    let (state, from) = (NodeState::from(request.state), request.from.map(NodeState::from));
+    let state = NodeState::from(request.state);
+    let from = request.from.map(NodeState::from);
     let dry_run = request.dry_run;
     let config = latest_config(&admin).await?;
     let already_removed = state == NodeState::Leaving && config.is_removed(node);

@@ -51,7 +51,8 @@ pub(super) fn serve_surveys(handlers: &RpcHandlers, admin: Arc<AdminState>) {
 }
 
 async fn own_survey(admin: &AdminState) -> Result<Survey, String> {
-    let (config, logs) = (admin.meta.config(), admin.raft.log_summaries());
+    let config = admin.meta.config();
+    let logs = admin.raft.log_summaries();
     let mut replicas = BTreeMap::new();
     for (group, shard) in &config.shards {
         let stored = offline::stored_state(&*admin.tables, *group).map_err(|it| it.to_string())?;
@@ -95,7 +96,8 @@ pub(super) async fn repair_shards(
     let surveys = survey_nodes(&admin, &config).await?;
     let lost: BTreeSet<NodeId> =
         config.nodes.keys().copied().filter(|node| !surveys.contains_key(node)).collect();
-    let (mut shards, mut sources) = (Vec::new(), BTreeMap::new());
+    let mut shards = Vec::new();
+    let mut sources = BTreeMap::new();
     for group in lost_shards(&admin, &config, &surveys).await {
         let (node, source) =
             choose_source(group, &surveys).unwrap_or((NodeId(admin.api.node), RepairSource::Empty));
@@ -266,7 +268,8 @@ mod tests {
             choose_source(group, &(1..).map(NodeId).zip(surveys).collect())
                 .map(|(node, source)| (node.0, source))
         };
-        let (replica, backup) = (Some((1, RepairSource::Replica)), Some((2, RepairSource::Backup)));
+        let replica = Some((1, RepairSource::Replica));
+        let backup = Some((2, RepairSource::Backup));
         assert_eq!(choose([survey(Some((3, 80)), None), survey(Some((2, 90)), None)]), replica);
         assert_eq!(
             choose([survey(Some((3, 80)), None), survey(None, Some(Some((3, 80))))]),

@@ -88,7 +88,8 @@ pub(super) async fn claim(State(state): State<OperationsState>, body: Bytes) -> 
     let Some(claim) = read_node_key(&state).await.and_then(|key| signed.verify(&key)) else {
         return not_signed_by_node();
     };
-    let (node, expires_at_ms) = (state.node.node_id(), claim.expires_at_ms);
+    let node = state.node.node_id();
+    let expires_at_ms = claim.expires_at_ms;
     match meta.propose(&format!("node {node}"), &Command::AddClaim(claim)).await {
         Ok(Outcome::Accepted { .. } | Outcome::Unchanged { .. }) => {
             let config = meta.config();

@@ -61,8 +61,8 @@ fn node_samples(node: &dyn AdminBackend, uptime_seconds: f64) -> Vec<Sample> {
         labelled("synod_peer_up", vec![("peer", peer.id.to_string())], flag(peer.alive))
     }));
     samples.extend(node.peers().iter().filter_map(|peer| {
-        let (labels, seconds) =
-            (vec![("peer", peer.id.to_string())], peer.round_trip_us? as f64 / 1e6);
+        let labels = vec![("peer", peer.id.to_string())];
+        let seconds = peer.round_trip_us? as f64 / 1e6;
         Some(labelled("synod_peer_round_trip_seconds", labels, seconds))
     }));
     samples

@@ -70,7 +70,8 @@ impl AdminBackend for FakeNode {
 }
 
 fn shard(group: u32, leader: Option<u64>, applied: u64) -> ShardStatus {
-    let (role, quorum) = (ReplicaRole::Follower, true);
+    let role = ReplicaRole::Follower;
+    let quorum = true;
     ShardStatus {
         group,
         leader,

@@ -49,7 +49,8 @@ impl Default for AgreedClock {
 
 impl AgreedClock {
     fn new(system: Arc<dyn Clock>) -> Self {
-        let (origin, origin_us) = (Instant::now(), system.now_us().into());
+        let origin = Instant::now();
+        let origin_us = system.now_us().into();
         Self(Arc::new(ClockState { system, origin, origin_us, has_peers: false.into() }))
     }
 
@@ -217,9 +218,11 @@ mod tests {
         /// `reachable`: how many peers report; `None` for a cluster of one node.
         fn start(error_ms: i64, reachable: Option<usize>) -> Self {
             let machine = |error: i64| Arc::new(SkewedClock(Instant::now(), error.into()));
-            let (own, peers) = (machine(error_ms), machine(0));
+            let own = machine(error_ms);
+            let peers = machine(0);
             let clock = AgreedClock::new(own.clone());
-            let (task, reporting) = (clock.clone(), peers.clone());
+            let task = clock.clone();
+            let reporting = peers.clone();
             tokio::spawn(async move {
                 task.track_peers(|| reachable.map(|count| vec![reporting.now().0 - 250; count]))
                     .await;

@@ -172,7 +172,8 @@ impl PartialRequestLimits {
 
 impl<'de> Deserialize<'de> for LimitsConfig {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (partial, defaults) = (PartialLimits::deserialize(deserializer)?, Self::default());
+        let partial = PartialLimits::deserialize(deserializer)?;
+        let defaults = Self::default();
         Ok(Self {
             cpu_ms: partial.cpu_ms.with_defaults(defaults.cpu_ms),
             log_bytes: partial.log_bytes.with_defaults(defaults.log_bytes),

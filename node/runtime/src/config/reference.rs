@@ -173,7 +173,8 @@ pub(crate) fn changed_keys(before: &Config, after: &Config) -> Vec<String> {
     let values = |config: &Config| {
         toml::Value::try_from(config).expect("a config parsed from TOML serializes to TOML")
     };
-    let (before, after) = (values(before), values(after));
+    let before = values(before);
+    let after = values(after);
     let differs = |path: &String| value_at(&before, path) != value_at(&after, path);
     let mut changed: Vec<String> = keys().into_iter().map(|key| key.path).filter(differs).collect();
     changed.sort();
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn each_default_can_be_uncommented_on_its_own() {
-        let (file, mut section) = (default_file(), "");
+        let file = default_file();
+        let mut section = "";
         for line in file.lines() {
             if line.starts_with('[') {
                 section = line;

@@ -96,7 +96,8 @@ fn omitted_limit_fields_keep_their_defaults() {
     let text = "[limits]\nsends.per_second = 5\nread.user.burst = 7\n";
     let parsed = Config::parse(text, Path::new("/etc/synod")).expect("valid").limits;
     let mut expected = LimitsConfig::default();
-    (expected.sends.per_second, expected.read.user.burst) = (5, 7);
+    expected.sends.per_second = 5;
+    expected.read.user.burst = 7;
     assert_eq!(parsed, expected);
 }
 

@@ -112,7 +112,9 @@ impl Budget {
             total.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
         }
         if let Some(buckets) = &self.buckets {
-            let (mut buckets, now, ms) = (buckets.lock(), Instant::now(), time.as_secs_f64() * 1e3);
+            let mut buckets = buckets.lock();
+            let now = Instant::now();
+            let ms = time.as_secs_f64() * 1e3;
             buckets.cpu.charge(now, ms);
             buckets.peak_cpu.charge(now, ms);
         }
@@ -127,7 +129,8 @@ impl Budget {
 
     /// Returns when the payer is within `limits.cpu_ms` again, or `None` if it is now.
     pub fn cpu_available_at(&self) -> Option<Instant> {
-        let (buckets, now) = (self.buckets.as_ref()?.lock(), Instant::now());
+        let buckets = self.buckets.as_ref()?.lock();
+        let now = Instant::now();
         buckets.cpu.available_at(now).max(buckets.peak_cpu.available_at(now))
     }
 

@@ -80,14 +80,17 @@ impl ConnectionMeter for HttpConnectionMeter {
     fn measure(&self, poll: &mut dyn FnMut()) {
         let stopwatch = CpuStopwatch::start();
         poll();
-        let (time, now, state) = (stopwatch.finish(), Instant::now(), &mut *self.0.lock());
+        let time = stopwatch.finish();
+        let now = Instant::now();
+        let state = &mut *self.0.lock();
         let refill = (now - std::mem::replace(&mut state.measured_at, now)) / GRACE_REFILL_DIVISOR;
         state.grace_used = state.grace_used.saturating_sub(refill) + time;
         state.budget(state.is_new).charge_cpu(time);
         match &mut state.account {
             Some((_, leased_at)) if Arc::strong_count(&state.lease.0) > 1 => *leased_at = now,
             Some((_, leased_at)) if now - *leased_at > LEASE_LINGER_TIME => {
-                (state.account, state.grace_used) = (None, Duration::ZERO);
+                state.account = None;
+                state.grace_used = Duration::ZERO;
             }
             _ => {}
         }
@@ -115,7 +118,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn new_connections_of_an_address_share_a_limit_of_their_own() {
-        let (budgets, address) = (Budgets::new(&Default::default()), IpAddr::from([10, 0, 0, 1]));
+        let budgets = Budgets::new(&Default::default());
+        let address = IpAddr::from([10, 0, 0, 1]);
         budgets.of(&Payer::Address(Some(address))).charge_cpu(Duration::from_secs(9));
         let meter = budgets.open(address);
         assert_eq!(meter.paused_until(0), None);

@@ -75,7 +75,8 @@ async fn work_before_authentication_and_on_other_threads_is_charged() {
         let stopwatch = CpuStopwatch::start();
         while stopwatch.elapsed() < STEP {}
     }
-    let (background, budget) = (BackgroundRuntime::start(), Arc::new(Budget::unlimited()));
+    let background = BackgroundRuntime::start();
+    let budget = Arc::new(Budget::unlimited());
     let request = async {
         compute();
         tokio::task::yield_now().await;

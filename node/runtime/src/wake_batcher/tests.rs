@@ -54,7 +54,8 @@ async fn assert_all_delivered(batcher: &WakeBatcher) {
 
 #[tokio::test]
 async fn cross_thread_wakes_are_delivered() {
-    let (batcher, stop) = (WakeBatcher::default(), CancellationToken::new());
+    let batcher = WakeBatcher::default();
+    let stop = CancellationToken::new();
     let dispatcher = tokio::spawn(batcher.clone().run_dispatcher(stop.clone()));
     assert_all_delivered(&batcher).await;
     stop.cancel();
@@ -76,7 +77,8 @@ async fn dispatcher_does_not_run_on_a_multi_thread_runtime() {
 #[tokio::test]
 async fn aborted_dispatcher_loses_no_wake() {
     for _ in 0..ROUNDS {
-        let (batcher, stop) = (WakeBatcher::default(), CancellationToken::new());
+        let batcher = WakeBatcher::default();
+        let stop = CancellationToken::new();
         let dispatcher = tokio::spawn(batcher.clone().run_dispatcher(stop.clone()));
         tokio::task::yield_now().await;
         let (send, receive) = oneshot::channel();
@@ -105,13 +107,16 @@ impl Wake for WakeCounter {
 
 #[tokio::test]
 async fn many_cross_thread_wakes_signal_the_dispatcher_once() {
-    let (batcher, stop) = (WakeBatcher::default(), CancellationToken::new());
+    let batcher = WakeBatcher::default();
+    let stop = CancellationToken::new();
     let signals = Arc::new(WakeCounter::default());
     let mut dispatcher = Box::pin(batcher.clone().run_dispatcher(stop));
     let waker = Waker::from(Arc::clone(&signals));
     let mut poll_dispatcher = || dispatcher.as_mut().poll(&mut Context::from_waker(&waker));
     assert_eq!(poll_dispatcher(), Poll::Pending);
-    let (mut senders, mut woken, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+    let mut senders = Vec::new();
+    let mut woken = Vec::new();
+    let mut waiting = Vec::new();
     for _ in 0..TASKS {
         let (send, receive) = oneshot::channel::<()>();
         let task = Arc::new(WakeCounter::default());

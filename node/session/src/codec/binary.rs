@@ -149,7 +149,8 @@ impl BinaryCodec {
             }),
             SessionOutput::Presence(update) => presence_frame(update),
             SessionOutput::WatchRejected { tag, problem } => {
-                let (seen, problem) = (Vec::new(), Some(problem.into()));
+                let seen = Vec::new();
+                let problem = Some(problem.into());
                 ServerFrame::Presence(frames::Presence { users: seen, tag, problem })
             }
             SessionOutput::Left(id) => {
@@ -194,7 +195,8 @@ fn invalid_request(error: &DecodeError) -> Problem {
 }
 
 fn decode_send(send: frames::Send) -> ClientRequest {
-    let (tag, message_id) = (send.tag, send.message_id.clone());
+    let tag = send.tag;
+    let message_id = send.message_id.clone();
     match SendRequest::try_from(send) {
         Ok(request) => ClientRequest::Send(SubmittedMessage {
             sender: None,
@@ -229,7 +231,9 @@ fn refuse_malformed_request(frame: Bytes, error: &DecodeError) -> Result<ClientR
 }
 
 fn decode_confirm(confirm: &frames::Confirm) -> ClientRequest {
-    let (tag, seq, read) = (confirm.tag, Seq(confirm.seq), confirm.read);
+    let tag = confirm.tag;
+    let seq = Seq(confirm.seq);
+    let read = confirm.read;
     let invalid = |conversation: Option<ConversationId>, field: &'static str, reason: String| {
         let detail = format!("{field} {reason}");
         let result = Err(Problem::new(ProblemCode::InvalidRequest, detail).with_field(field));
@@ -246,7 +250,8 @@ fn decode_confirm(confirm: &frames::Confirm) -> ClientRequest {
 }
 
 fn decode_change(change: frames::ChangeMessage) -> ClientRequest {
-    let (tag, change_id) = (change.tag, change.change_id.clone());
+    let tag = change.tag;
+    let change_id = change.change_id.clone();
     match ChangeRequest::try_from(change) {
         Ok(request) => ClientRequest::Change(request),
         Err(error) => refuse_change(tag, change_id, &error),
@@ -254,7 +259,8 @@ fn decode_change(change: frames::ChangeMessage) -> ClientRequest {
 }
 
 fn decode_confirm_changes(confirm: &frames::ConfirmChanges) -> ClientRequest {
-    let (tag, change) = (confirm.tag, ChangeNumber(confirm.change));
+    let tag = confirm.tag;
+    let change = ChangeNumber(confirm.change);
     match chat::ConversationId::from_bytes(&confirm.conversation) {
         Ok(conversation) => ClientRequest::ConfirmChanges { tag, conversation, change },
         Err(error) => {
@@ -525,11 +531,13 @@ mod tests {
         let identity =
             || Identity { user: UserId::parse("alice").expect("valid"), device: DeviceId(1) };
         let welcome_nodes = |nodes| {
-            let (mut codec, mut out) = (codec(), FrameBuffer::default());
+            let mut codec = codec();
+            let mut out = FrameBuffer::default();
             let hello = ClientFrame::Hello(frames::Hello { nodes, ..Default::default() });
             let decoded = codec.decode(proto::frame::encode_client_frame(hello), &mut Vec::new());
             decoded.expect("a valid frame");
-            let (connection_id, resume) = (String::new(), String::new());
+            let connection_id = String::new();
+            let resume = String::new();
             codec.encode(
                 SessionOutput::Welcome {
                     connection_id,

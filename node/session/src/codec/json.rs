@@ -121,7 +121,9 @@ impl JsonCodec {
                 Ok(PayloadItem::Confirm(item)) => {
                     // A confirmation is answered only if it fails, and then in its own frame.
                     let tag = frame.add_confirmation(item.conversation, item.seq);
-                    let (conversation, seq, read) = (item.conversation, item.seq, item.read);
+                    let conversation = item.conversation;
+                    let seq = item.seq;
+                    let read = item.read;
                     ClientRequest::Confirm {
                         tag,
                         conversation,
@@ -138,7 +140,8 @@ impl JsonCodec {
                 Err(invalid) => {
                     let result = Err(json_problem(&invalid.error));
                     // The response echoes the readable fields of the item, which are retained here.
-                    let (conversation, message_id) = (None, String::new());
+                    let conversation = None;
+                    let message_id = String::new();
                     let tag = frame.add_item(PendingItem::Invalid(invalid));
                     ClientRequest::Invalid(Box::new(SessionOutput::SendResult {
                         tag,
@@ -307,7 +310,8 @@ impl JsonCodec {
         for message in messages {
             let payload = || MissedFrame::batch(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
-            let (patch, status) = (patches.get(&message.seq), statuses.status_of(message));
+            let patch = patches.get(&message.seq);
+            let status = statuses.status_of(message);
             payload.push(&message_item(message, patch, kind, status));
             // Measure the encoded size: the message may have been edited, and escaping can turn one
             // byte into six.
@@ -325,7 +329,8 @@ impl JsonCodec {
     ) {
         let mut payload = ItemsFrame::batch(&self.connection_id);
         for message in messages {
-            let (patch, status) = (patches.get(&message.seq), statuses.status_of(message));
+            let patch = patches.get(&message.seq);
+            let status = statuses.status_of(message);
             payload.push(&message_item(message, patch, kind, status));
             if payload.size_bytes() > BATCH_BYTES_MAX {
                 let full = std::mem::replace(&mut payload, ItemsFrame::batch(&self.connection_id));
@@ -370,7 +375,8 @@ impl JsonCodec {
                             Some(current) => *current.as_ref()?,
                             None => known_status(to, ack),
                         };
-                        let (seq, message_id) = (id.seq, message_id.clone());
+                        let seq = id.seq;
+                        let message_id = message_id.clone();
                         let own =
                             OwnMessage { seq, message_id, order: ack.order, at: ack.at, status };
                         self.recent.add(id.conversation, seq, Some(own));

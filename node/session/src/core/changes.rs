@@ -31,12 +31,14 @@ impl Session {
     ) {
         let ChangeRequest { tag, conversation, seq, change_id, op } = request;
         if let Err(rate_limited) = rate_limiter.take(now) {
-            let (change_id, result) = (change_id.as_str().to_owned(), Err(rate_limited.into()));
+            let change_id = change_id.as_str().to_owned();
+            let result = Err(rate_limited.into());
             let conversation = Some(conversation);
             return self.emit(SessionOutput::ChangeResult { tag, conversation, change_id, result });
         }
         let pending = PendingChange { tag, conversation, change_id: Some(change_id.clone()) };
-        let (by, device) = (identity.user.clone(), identity.device);
+        let by = identity.user.clone();
+        let device = identity.device;
         let command = Command::Change(ChangeMessage { by, device, change_id, seq, op });
         self.propose_change(pending, command);
     }
@@ -48,14 +50,16 @@ impl Session {
         change: ChangeNumber,
     ) {
         if self.deliveries.is_channel(pending.conversation) {
-            let (tag, conversation) = (pending.tag, Some(pending.conversation));
+            let tag = pending.tag;
+            let conversation = Some(pending.conversation);
             return self.emit(SessionOutput::ChangesConfirmed {
                 tag,
                 conversation,
                 result: Ok(change),
             });
         }
-        let (user, device) = (identity.user.clone(), identity.device);
+        let user = identity.user.clone();
+        let device = identity.device;
         self.propose_change(pending, Command::ConfirmChanges { user, device, change });
     }
 

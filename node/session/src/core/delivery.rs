@@ -170,7 +170,8 @@ impl Session {
         let action = match &hint {
             Hint::Message(delivery) => {
                 let message = delivery.message();
-                let (id, seq) = (message.conversation, message.seq);
+                let id = message.conversation;
+                let seq = message.seq;
                 let is_own_send = is_own(&self.sends, identity.device, message);
                 // The client may already have seen a later status of the user's message elsewhere,
                 // so read it from the replica. In a channel the status never changes.
@@ -265,7 +266,8 @@ impl Session {
         if page.is_none() {
             self.emit_left(conversation);
         }
-        let (sends, skip_own_until) = (&self.sends, self.deliveries.skip_own_until(conversation));
+        let sends = &self.sends;
+        let skip_own_until = self.deliveries.skip_own_until(conversation);
         let cutoff = self.deliveries.cutoff(conversation);
         let should_skip = |message: &Message| {
             let is_old = message.seq <= skip_own_until || cutoff.is_old_message(message);
@@ -451,7 +453,8 @@ impl Session {
         };
         let has_changed = watermarks_moved || !affected.is_empty();
         if has_changed && !planted::bug(planted::Bug::ReceiptNotSent) {
-            let (user, kind) = (identity.user.clone(), Arc::clone(kind));
+            let user = identity.user.clone();
+            let kind = Arc::clone(kind);
             let update = StatusUpdate {
                 user,
                 conversation: id,

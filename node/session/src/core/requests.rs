@@ -29,7 +29,8 @@ impl Session {
         rate_limiter: &TokenBucket,
         message: SubmittedMessage,
     ) {
-        let (tag, message_id) = (message.request.tag, message.request.message_id.clone());
+        let tag = message.request.tag;
+        let message_id = message.request.message_id.clone();
         let refuse = |conversation, problem| {
             let message_id = message_id.as_str().to_owned();
             SessionOutput::SendResult { tag, conversation, message_id, result: Err(problem) }
@@ -59,8 +60,8 @@ impl Session {
         seq: Seq,
         read: Option<UnreadableRanges>,
     ) {
-        let (mut cursor, last_seq) =
-            (self.deliveries.cursor(conversation), self.deliveries.last_seq(conversation));
+        let mut cursor = self.deliveries.cursor(conversation);
+        let last_seq = self.deliveries.last_seq(conversation);
         if self.deliveries.is_channel(conversation) {
             // A channel stores only how far the user has read, so any delivery counts as confirmed.
             // Only the shard can say whether a later message exists.
@@ -70,16 +71,18 @@ impl Session {
         if seq <= confirmed || planted::bug(planted::Bug::ConfirmNotWritten) {
             return self.emit_confirmed(tag, conversation, Ok(cursor));
         }
-        let (user, device) = (identity.user.clone(), identity.device);
+        let user = identity.user.clone();
+        let device = identity.device;
         let command = if self.is_background && read.is_none() {
             Command::ConfirmInBackground { user, device, seq }
         } else {
-            let (read, unreadable) =
-                (read.is_some(), read.unwrap_or_default().between(cursor.read, seq));
+            let is_read = read.is_some();
+            let unreadable = read.unwrap_or_default().between(cursor.read, seq);
             // The send pipeline sets `hidden` if the user hides read receipts.
-            Command::Confirm { user, device, seq, read, hidden: false, unreadable }
+            Command::Confirm { user, device, seq, read: is_read, hidden: false, unreadable }
         };
-        let (ticket, proposal) = (self.allocate_ticket(), Proposal::new(conversation, command));
+        let ticket = self.allocate_ticket();
+        let proposal = Proposal::new(conversation, command);
         self.confirmations.insert(ticket, (tag, conversation));
         self.actions.push_back(Action::Confirm { ticket, proposal, is_known: seq <= last_seq });
     }

@@ -111,7 +111,8 @@ impl Script {
             burst: 1000,
         }));
         let connection_id = "c".to_owned();
-        let (resume, reset) = (String::new(), false);
+        let resume = String::new();
+        let reset = false;
         let client =
             AuthenticatedClient { identity: alice(), connection_id, rate_limiter, resume, reset };
         script.session.handle_authenticated(Ok(client));
@@ -327,7 +328,8 @@ async fn own_messages_in_a_gap_are_skipped() {
     script.session.handle_outcome(acked, accepted(6));
     assert!(script.expect_send_result(1).is_ok());
     script.session.handle_hint(hint(from_bob(8)));
-    let (one, two) = (message(6, "alice", 1, "one"), message(7, "alice", 1, "two"));
+    let one = message(6, "alice", 1, "one");
+    let two = message(7, "alice", 1, "two");
     script.answer_read(4, &[from_bob(5), one, two, from_bob(8)]);
     script.expect_stored(&[5, 8], false);
     script.session.handle_outcome(waiting, accepted(7));
@@ -427,7 +429,8 @@ async fn rate_limited_send_is_rejected_with_retry_after() {
     let rate_limiter =
         Arc::new(TokenBucket::new(runtime::config::RateLimit { per_second: 10, burst: 1 }));
     let connection_id = "c".to_owned();
-    let (resume, reset) = (String::new(), false);
+    let resume = String::new();
+    let reset = false;
     let client =
         AuthenticatedClient { identity: alice(), connection_id, rate_limiter, resume, reset };
     script.session.handle_authenticated(Ok(client));
@@ -518,7 +521,8 @@ async fn stopping_node_sends_go_away_and_closes() {
 /// the rejoin.
 #[test]
 fn channel_head_after_a_late_removal_follows_the_posts_that_were_sent() {
-    let (group, name) = (chat::GroupId::parse("news").expect("valid"), String::new());
+    let group = chat::GroupId::parse("news").expect("valid");
+    let name = String::new();
     let id = ConversationId::group(&group);
     let history = chat::HistoryVisibility::SinceJoin;
     let kind = Arc::new(ConversationKind::Group { group, name, history });

@@ -89,7 +89,8 @@ impl DeliveryTracker {
         id: ConversationId,
         mut position: DevicePosition,
     ) -> Option<ChannelStart> {
-        let (last_seq, last_change) = (position.last, position.last_change);
+        let last_seq = position.last;
+        let last_change = position.last_change;
         position.next_change = position.next_change.min(last_change.next());
         let start = self.channel_start(id, &position);
         let mut continues = false;
@@ -102,10 +103,13 @@ impl DeliveryTracker {
                 state.next = state.next.max(last_seq.next());
             }
             // The read has seen every hint so far. Taking its values also ends `must_skip`.
-            (state.last_seq, state.last_change, state.trusts_hints) = (last_seq, last_change, true);
+            state.last_seq = last_seq;
+            state.last_change = last_change;
+            state.trusts_hints = true;
         }
         if !continues {
-            (position.next, position.next_change) = (start.next(), last_change.next());
+            position.next = start.next();
+            position.next_change = last_change.next();
         }
         let kind = Arc::clone(&position.kind);
         self.merge_position(id, position);

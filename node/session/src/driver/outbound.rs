@@ -33,7 +33,8 @@ impl Driver {
         match &output {
             SessionOutput::Live(delivery) => {
                 stats::MESSAGES_DELIVERED.increment(1);
-                let (id, now_us) = (delivery.message().canonical_id(), self.context.clock.now_us());
+                let id = delivery.message().canonical_id();
+                let now_us = self.context.clock.now_us();
                 self.context.trace.record(id, Stage::Delivered, now_us);
             }
             SessionOutput::CaughtUp => {
@@ -80,7 +81,8 @@ impl Driver {
                 return Completion::SessionEnded(reason);
             }
             let load = async {
-                let (shared, device) = (Arc::clone(&context), identity.clone());
+                let shared = Arc::clone(&context);
+                let device = identity.clone();
                 let mut loaded = match &scope {
                     Some(scope) => {
                         setup::reload_positions(shared, device, scope, initial_heads).await?
@@ -279,7 +281,8 @@ impl Driver {
         if !memory.try_resize(query.bytes_max) {
             return self.session.handle_history(ticket, Err(memory_exhausted()));
         }
-        let (context, identity) = (Arc::clone(&self.context), self.identity.clone());
+        let context = Arc::clone(&self.context);
+        let identity = self.identity.clone();
         let background = context.background.clone();
         let page = async move {
             let identity = identity.expect("only an authenticated session reads history");

@@ -51,7 +51,8 @@ impl Driver {
         }
         let routed =
             self.context.router.submit_receipt(Receipt { conversation, command, is_known });
-        let (slot, submitted_at) = (conversation.slot(), Instant::now());
+        let slot = conversation.slot();
+        let submitted_at = Instant::now();
         let pending =
             PendingProposal { ticket, slot, submitted_at, routed, router: None, is_receipt: true };
         self.outcomes.push(pending);
@@ -126,7 +127,8 @@ impl Driver {
 
     fn submit(&mut self, QueuedProposal { ticket, proposal, bytes }: QueuedProposal) {
         self.unapproved_bytes -= bytes;
-        let (slot, submitted_at) = (proposal.conversation.slot(), Instant::now());
+        let slot = proposal.conversation.slot();
+        let submitted_at = Instant::now();
         let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
         // Binary clients get the status separately from the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
@@ -158,7 +160,8 @@ impl Driver {
             Ok(Outcome::Accepted(commit)) => Some(commit.seq),
             _ => None,
         };
-        let (sends, is_applied) = (send_counter(&result), result.is_ok());
+        let sends = send_counter(&result);
+        let is_applied = result.is_ok();
         let Some((since, conversation)) = self.session.handle_outcome(ticket, result) else {
             return;
         };
@@ -168,7 +171,8 @@ impl Driver {
             admission.release(now, latency.filter(|_| is_applied));
         }
         if let Some(seq) = stored {
-            let (id, now_us) = (CanonicalId { conversation, seq }, self.context.clock.now_us());
+            let id = CanonicalId { conversation, seq };
+            let now_us = self.context.clock.now_us();
             record_stored(&self.context.trace, id, now - since, now_us);
             // If another node is the leader, the outcome arrives before this node has applied the
             // message.

@@ -147,7 +147,8 @@ impl Driver {
                 readable.push((*id, ()));
             }
         }
-        let (context, read) = (Arc::clone(&self.context), ReadChannelPositions(identity));
+        let context = Arc::clone(&self.context);
+        let read = ReadChannelPositions(identity);
         self.should_yield |=
             readable.iter().any(|(id, ())| context.shards.local_shard(id.slot()).is_none());
         let positions =

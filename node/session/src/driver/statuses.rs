@@ -60,7 +60,8 @@ impl Driver {
             return;
         };
         let MissedStatus { conversations, confirmed } = *missed;
-        let (user, since) = (identity.user.clone(), Arc::new(self.status_sent_through.clone()));
+        let user = identity.user.clone();
+        let since = Arc::new(self.status_sent_through.clone());
         let read = ReadMissedStatus { user, since, until: Arc::new(self.drain_mailbox()) };
         let all = conversations.iter().map(|id| (*id, ())).collect();
         let context = Arc::clone(&self.context);
@@ -70,7 +71,8 @@ impl Driver {
         };
         result.unavailable.into_iter().for_each(|slot| self.mark_unavailable(slot));
         let mut outputs: HashMap<_, _> = result.outputs.into_iter().collect();
-        let (mut missed, mut untracked) = (Vec::new(), Vec::new());
+        let mut missed = Vec::new();
+        let mut untracked = Vec::new();
         for id in conversations {
             let Some((affected, is_tracked)) = outputs.remove(&id) else { continue };
             missed.extend((!affected.is_empty()).then_some((id, affected)));
@@ -135,7 +137,8 @@ async fn read_newest(
     update: &StatusUpdate,
     limit: usize,
 ) -> Result<(OwnMessages, SeqRanges), Problem> {
-    let (id, user) = (update.conversation, update.user.clone());
+    let id = update.conversation;
+    let user = update.user.clone();
     let (after, up_to) = update.affected.newest().unwrap_or_default();
     let mut own = shards.query(ReadOwnMessages { id, user, after, up_to, limit }).await?;
     let mut remaining = update.affected.clone();

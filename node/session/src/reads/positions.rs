@@ -24,7 +24,8 @@ use crate::deliveries::DevicePosition;
 use crate::protocol::Watermarks;
 
 pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
-    let (for_list, for_coverage) = (recent.clone(), recent.clone());
+    let for_list = recent.clone();
+    let for_coverage = recent.clone();
     server.register_with(move |read: ReadList, shard| ready(read.answer(&shard, &for_list)));
     server
         .register_with(move |read: IsTracked, shard| ready(Ok(read.answer(&shard, &for_coverage))));
@@ -67,7 +68,8 @@ impl ReadList {
         shard: &LocalShard,
         recent: &RecentChanges,
     ) -> Result<ConversationList, QueryError> {
-        let (Identity { user, device }, since) = (&self.identity, self.since.as_deref());
+        let Identity { user, device } = &self.identity;
+        let since = self.since.as_deref();
         let may_be_new =
             |id| since.and_then(|it| recent.has_changed(shard.group(), it, id)) != Some(false);
         let entries = shard.list_entries(user)?.into_iter();
@@ -93,8 +95,8 @@ pub(crate) async fn read_list(
     identity: &Identity,
     since: Option<Arc<AppliedIndexes>>,
 ) -> Result<(ConversationList, bool), Problem> {
-    let (read, mut recency) =
-        (ReadList { identity: identity.clone(), since }, Recency::Linearizable);
+    let read = ReadList { identity: identity.clone(), since };
+    let mut recency = Recency::Linearizable;
     let answer = |shard: LocalShard| ready(read.answer(&shard, &context.recent_activity));
     let list = batch::call(context, &mut recency, &read, answer).await?;
     Ok((list, recency == Recency::Linearizable))
@@ -388,7 +390,8 @@ fn skip_own_messages(
         let own = message.filter(|message| message.device == device);
         Ok(own.map(|own| own.seq.0 - own.order.0))
     };
-    let (mut next, mut end) = (position.next, position.skip_own_until.next());
+    let mut next = position.next;
+    let mut end = position.skip_own_until.next();
     if next >= end {
         return Ok(next);
     }

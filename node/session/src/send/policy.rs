@@ -193,7 +193,8 @@ impl Policies {
         {
             Box::pin(self.check_direct(settings.start_direct, user, receiver)).await?;
         }
-        let (cost, limit) = (ROW_OVERHEAD_BYTES + content as u64, settings.storage_quota_bytes);
+        let cost = ROW_OVERHEAD_BYTES + content as u64;
+        let limit = settings.storage_quota_bytes;
         // Try the cached estimates before reading a row. `profiles` has one only for a user whose
         // shard is on other nodes.
         if self.try_charge_estimate(user, cost, limit)
@@ -210,7 +211,8 @@ impl Policies {
 
     /// Adds `cost` to the user's estimate, if there is one and it is below `limit`.
     fn try_charge_estimate(&self, user: &UserId, cost: u64, limit: u64) -> bool {
-        let (now, mut cache) = (Instant::now(), self.usage.lock());
+        let now = Instant::now();
+        let mut cache = self.usage.lock();
         if cache.cleared_at.is_none_or(|at| now >= at + USAGE_CACHE_TTL) {
             *cache = UsageCache { cleared_at: Some(now), estimates: BTreeMap::new() };
         }

@@ -89,7 +89,8 @@ async fn asset_at_grant_limit_cannot_be_sent_to_new_conversation() {
     let asset = upload(&context, &alice).await;
     for number in 0..GRANTS_MAX {
         let conversation = ConversationId::direct(&alice.user, &user(&format!("peer{number}")));
-        let (by, grant_epoch) = (alice.user.clone(), GrantEpoch::default());
+        let by = alice.user.clone();
+        let grant_epoch = GrantEpoch::default();
         apply_to_asset(&context, asset, &AssetCommand::Grant { conversation, by, grant_epoch })
             .await;
     }

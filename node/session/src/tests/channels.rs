@@ -29,12 +29,14 @@ impl Channel {
     }
 
     fn remove_bob(&self) {
-        let (by, member) = (self.alice.user.clone(), self.bob.user.clone());
+        let by = self.alice.user.clone();
+        let member = self.bob.user.clone();
         self.fake.apply(self.id, &Command::RemoveMember { by, member });
     }
 
     fn add_bob(&self) {
-        let (by, members) = (self.alice.user.clone(), [self.bob.user.clone()].into());
+        let by = self.alice.user.clone();
+        let members = [self.bob.user.clone()].into();
         self.fake.apply(self.id, &Command::AddMembers { by, members, passive: false });
     }
 
@@ -96,7 +98,8 @@ async fn connection_gets_the_head_and_then_posts_and_changes_without_a_read() {
     assert_eq!(received(&mut client).await, ["head 1", "caught up"]);
     let heads_read = channel.fake.tables.heads_read.load(Ordering::Relaxed);
     channel.post("new");
-    let (by, name) = (channel.alice.user.clone(), Some("renamed".to_owned()));
+    let by = channel.alice.user.clone();
+    let name = Some("renamed".to_owned());
     channel.fake.apply(channel.id, &Command::UpdateGroup { by, name, custom: None });
     assert_eq!(received(&mut client).await, ["new", "change"]);
     assert_eq!(channel.fake.tables.heads_read.load(Ordering::Relaxed), heads_read);
@@ -111,8 +114,8 @@ async fn only_reading_is_proposed_and_the_other_devices_learn_of_it() {
     channel.fake.add_device(&phone);
     channel.post("one");
     channel.post("two");
-    let (mut client, mut other) =
-        (channel.connect_bob().await, connect(&channel.context, &phone).await);
+    let mut client = channel.connect_bob().await;
+    let mut other = connect(&channel.context, &phone).await;
     assert_eq!(received(&mut other).await, ["head 2", "caught up"]);
     let commands = *channel.fake.command_count.lock();
     assert_eq!(client.confirm(1, channel.id, 2, false).await.problem, None);
@@ -291,7 +294,8 @@ async fn resumed_connection_finds_a_channel_that_has_not_changed() {
 async fn json_client_gets_the_head_with_an_empty_payload_and_then_posts() {
     let channel = Channel::new();
     channel.post("old");
-    let (bearer, stop) = (Some(token(&channel.context, &channel.bob)), CancellationToken::new());
+    let bearer = Some(token(&channel.context, &channel.bob));
+    let stop = CancellationToken::new();
     let mut client = open_connection(&channel.context, Encoding::Text, bearer, &stop);
     let parse = |frame: Bytes| serde_json::from_slice::<serde_json::Value>(&frame).expect("JSON");
     let connected = parse(client.read_frame().await);

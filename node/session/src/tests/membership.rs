@@ -50,7 +50,8 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
     let team = GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&team);
     let members: std::collections::BTreeSet<_> = [bob.user.clone()].into();
-    let (owner, history) = (alice.user.clone(), HistoryVisibility::SinceJoin);
+    let owner = alice.user.clone();
+    let history = HistoryVisibility::SinceJoin;
     let create = Command::CreateGroup {
         group: team,
         name: String::new(),
@@ -85,7 +86,9 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     let group = GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&group);
     let members = [bob.user.clone(), carol.user.clone()].into();
-    let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
+    let name = String::new();
+    let owner = alice.user.clone();
+    let history = HistoryVisibility::All;
     fake.apply(
         id,
         &Command::CreateGroup {
@@ -101,7 +104,9 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
         },
     );
     fake.send_in(id, &alice, None, "one");
-    let (user, device, seq) = (bob.user.clone(), bob.device, Seq(1));
+    let user = bob.user.clone();
+    let device = bob.device;
+    let seq = Seq(1);
     fake.apply(
         id,
         &Command::Confirm {
@@ -115,7 +120,8 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     );
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     assert_eq!(alice_conn.until_pong().await, []);
-    let (by, member) = (carol.user.clone(), carol.user.clone());
+    let by = carol.user.clone();
+    let member = carol.user.clone();
     fake.apply(id, &Command::RemoveMember { by, member });
     let status = loop {
         match alice_conn.next_frame().await {
@@ -137,7 +143,8 @@ async fn member_removed_during_read_gets_nothing_after_removal() {
         let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
         let produce = |text: &str| match changes {
             true => {
-                let (by, name) = (alice.user.clone(), text.to_owned());
+                let by = alice.user.clone();
+                let name = text.to_owned();
                 fake.apply(id, &Command::UpdateGroup { by, name: Some(name), custom: None });
             }
             false => {
@@ -169,7 +176,9 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
     let group = GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&group);
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
-    let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
+    let name = String::new();
+    let owner = alice.user.clone();
+    let history = HistoryVisibility::All;
     let members = [bob.user.clone(), carol.user.clone()].into();
     fake.apply(
         id,

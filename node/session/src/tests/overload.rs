@@ -25,11 +25,13 @@ struct FixedCapacityRoute {
 
 impl RouterBackend for FixedCapacityRoute {
     fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
-        let (now, mut busy_until) = (Instant::now(), self.busy_until.lock());
+        let now = Instant::now();
+        let mut busy_until = self.busy_until.lock();
         *busy_until = now.max(*busy_until) + SERVICE_TIME;
         let queued = (*busy_until - now).div_duration_f64(SERVICE_TIME);
         self.longest_queue.fetch_max(queued as usize, Ordering::Relaxed);
-        let (done_at, outcome) = (*busy_until + self.latency, self.fake.submit(slot, command));
+        let done_at = *busy_until + self.latency;
+        let outcome = self.fake.submit(slot, command);
         sleep_until(done_at).then(|()| outcome).boxed()
     }
 
@@ -46,10 +48,14 @@ impl RouterBackend for FixedCapacityRoute {
 /// stored in order. The messages have no order numbers. After a refusal, the client waits for the
 /// suggested time and continues from the refused message.
 async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
-    let (start, mut paused_until) = (Instant::now(), Instant::now());
+    let start = Instant::now();
+    let mut paused_until = Instant::now();
     // The message number of each attempt; its index is its tag, and tags start at 1.
     let mut attempts: Vec<u32> = vec![0];
-    let (mut next, mut stored, mut unanswered, mut refusals) = (1, 0, 0, 0);
+    let mut next = 1;
+    let mut stored = 0;
+    let mut unanswered = 0;
+    let mut refusals = 0;
     // The first attempt since the client last went back.
     let mut first_current = 0;
     while stored < count {
@@ -65,7 +71,8 @@ async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
             None => {
                 conn.send(attempts.len() as u64, "reader", &format!("m{next}")).await;
                 attempts.push(next);
-                (next, unanswered) = (next + 1, unanswered + 1);
+                next += 1;
+                unanswered += 1;
                 continue;
             }
         };
@@ -81,7 +88,8 @@ async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
                 assert!(problem.retryable && problem.retry_after_ms > 0, "{problem:?}");
                 refusals += 1;
                 if sent.tag as usize >= first_current {
-                    (next, first_current) = (number, attempts.len());
+                    next = number;
+                    first_current = attempts.len();
                     paused_until = Instant::now() + Duration::from_millis(problem.retry_after_ms);
                 }
             }
@@ -118,7 +126,9 @@ async fn run_clients(
 
 #[tokio::test(start_paused = true)]
 async fn twice_the_capacity_is_served_at_capacity_and_only_heavy_senders_are_refused() {
-    let (heavy, medium, light) = ((4, 600), (20, 200), (1000, 4));
+    let heavy = (4, 600);
+    let medium = (20, 200);
+    let light = (1000, 4);
     let loads = [[heavy; 8].as_slice(), &[medium, light, light]].concat();
     let started = Instant::now();
     let (refusals, route) = run_clients(Duration::ZERO, &loads).await;

@@ -46,7 +46,9 @@ async fn connect_with_resume(
     let ServerFrame::Welcome(welcome) = client.next_frame().await else {
         panic!("expected a welcome first")
     };
-    let (mut received, mut token, mut reset) = (Received::new(), welcome.resume, welcome.reset);
+    let mut received = Received::new();
+    let mut token = welcome.resume;
+    let mut reset = welcome.reset;
     let mut caught_up = false;
     // Ping twice, so that the second pong comes after the resume token that follows catch-up.
     let mut pongs = 0;
@@ -113,7 +115,9 @@ fn apply_random_op(fake: &FakeCluster, rng: &SeededEntropy, bob: &Identity, step
             fake.apply(id, &Command::Change(change));
         }
         3 if last > Seq(0) => {
-            let (user, device, seq) = (bob.user.clone(), bob.device, last);
+            let user = bob.user.clone();
+            let device = bob.device;
+            let seq = last;
             fake.apply(
                 id,
                 &Command::Confirm {
@@ -127,7 +131,8 @@ fn apply_random_op(fake: &FakeCluster, rng: &SeededEntropy, bob: &Identity, step
             );
         }
         4 if last > Seq(0) => {
-            let (user, device) = (bob.user.clone(), bob.device);
+            let user = bob.user.clone();
+            let device = bob.device;
             let change = fake.head(id).expect("memory").expect("it exists").last_change;
             fake.apply(id, &Command::ConfirmChanges { user, device, change });
         }

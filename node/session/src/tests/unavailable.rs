@@ -83,7 +83,8 @@ async fn unavailable_shard_delays_only_its_own_conversations_and_resume_tokens()
     fixture.set_available(1);
     let mut client =
         open_connection(&fixture.context, Encoding::Binary, None, &CancellationToken::new());
-    let (token, resume) = (token(&fixture.context, &fixture.bob), Some(String::new()));
+    let token = token(&fixture.context, &fixture.bob);
+    let resume = Some(String::new());
     client
         .request(ClientFrame::Hello(frames::Hello {
             token,
@@ -143,7 +144,8 @@ async fn device_that_signed_in_during_an_outage_gets_later_messages_but_no_histo
     let cases: [(bool, &[&str]); 2] = [(false, &["new"]), (true, &["undelivered", "new"])];
     for (is_only_device, expected) in cases {
         let (fake, context, alice, bob) = setup();
-        let (user, device) = (bob.user.clone(), bob.device);
+        let user = bob.user.clone();
+        let device = bob.device;
         let seq = fake.send_direct(&alice, "bob", "delivered");
         fake.apply(
             direct(),

@@ -105,7 +105,8 @@ impl RowReader for MetaView {
         if let Some(config) = self.config.take() {
             return Ok(Some(vec![config]));
         }
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while (bytes < bytes_max || rows.is_empty())
             && let Some((key, value)) = self.audit.next()?
         {

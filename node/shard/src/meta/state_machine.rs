@@ -137,8 +137,8 @@ impl MetaStateMachine {
     /// Replaces the audit log with the staged rows if their snapshot was committed, and deletes
     /// them in any case. Idempotent.
     fn finish_install(&self) -> Result<(), FatalError> {
-        let (marker, staged) =
-            (keys::installing(GroupId::META), keys::staging_range(GroupId::META));
+        let marker = keys::installing(GroupId::META);
+        let staged = keys::staging_range(GroupId::META);
         if self.tables.get(&marker)?.is_some() {
             self.for_each_row(keys::audit_range(), |batch, (key, _)| batch.delete(key))?;
             let prefix_bytes = staged.start.len();
@@ -195,7 +195,8 @@ impl StateMachine for MetaStateMachine {
 
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError> {
         let mut outcomes = Vec::with_capacity(entries.len());
-        let (mut config_changed, epoch_before) = (false, self.epoch());
+        let mut config_changed = false;
+        let epoch_before = self.epoch();
         for entry in entries {
             assert!(self.applied.position.is_none_or(|last| last.index < entry.position.index));
             let mut audit = Vec::new();

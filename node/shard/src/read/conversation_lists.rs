@@ -320,7 +320,8 @@ impl ConversationLists {
         let found = read_available(&self.shards, Recency::Linearizable, &read, &ids).await?;
         let deferred =
             if is_only_device { Device::START_AT_UNDELIVERED } else { Device::START_AT_SIGN_IN };
-        let (mut starts, mut unread) = (BTreeMap::new(), Vec::new());
+        let mut starts = BTreeMap::new();
+        let mut unread = Vec::new();
         for (id, start) in ids.into_iter().zip(found) {
             starts.insert(id, start.unwrap_or(deferred));
             unread.extend(start.is_none().then_some(id));
@@ -363,7 +364,8 @@ impl ConversationLists {
     /// Returns the size of the list of each of `users`, from the cache or from their shards.
     async fn sizes_of(&self, users: &[UserId]) -> Result<Vec<(UserId, ListSize)>, Problem> {
         let now = Instant::now();
-        let (mut sizes, mut uncached) = (Vec::new(), Vec::new());
+        let mut sizes = Vec::new();
+        let mut uncached = Vec::new();
         for user in users {
             match self.list_sizes.get(now, user) {
                 Some(size) => sizes.push((user.clone(), size)),

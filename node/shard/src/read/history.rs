@@ -224,8 +224,9 @@ pub fn visible_history(
     let visible_from = self::visible_from(&head, &member);
     let expired = (range::permitted_from(&head.kind, &member), head.expired);
     let changes_from = changes_visible_from(&head.kind, &member);
-    let (last_seq, last_change, has_patches) =
-        (head.last_seq, head.last_change, head.has_patches());
+    let last_seq = head.last_seq;
+    let last_change = head.last_change;
+    let has_patches = head.has_patches();
     let kind = Arc::new(head.kind);
     Ok(Some(VisibleHistory {
         id,

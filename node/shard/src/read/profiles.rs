@@ -249,7 +249,8 @@ impl Profiles {
     /// `suspended`; `session_ended`; for the backend device, `no_such_user` or `user_deleted`.
     /// Another problem if the user's shard has no quorum, or on a storage error.
     pub async fn check_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
-        let (slot, router) = (user.slot(), self.shards.router());
+        let slot = user.slot();
+        let router = self.shards.router();
         if self.local_shard(slot).is_none() {
             return Box::pin(self.read(user)).await?.check_session(user, device);
         }
@@ -317,7 +318,8 @@ impl Profiles {
         let mut entry = entry.lock();
         let is_due = entry.profile.as_ref().is_none_or(|(_, at)| at.elapsed() >= REFRESH_AFTER);
         if is_due && !std::mem::replace(&mut entry.is_refreshing, true) {
-            let (profiles, user) = (self.clone(), user.clone());
+            let profiles = self.clone();
+            let user = user.clone();
             tokio::spawn(async move {
                 if let Err(problem) = profiles.read(&user).await {
                     tracing::debug!(%user, detail = %problem.detail, "cannot refresh a profile");

@@ -239,7 +239,8 @@ impl Shards {
         F: Future<Output = Result<R::Output, QueryError>>,
     {
         debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
-        let (slot, read_barrier) = (request.target_slot(), recency == Recency::Linearizable);
+        let slot = request.target_slot();
+        let read_barrier = recency == Recency::Linearizable;
         self.require_lease(recency).await.map_err(|error| problems::from_route(&error))?;
         loop {
             cost::pace().await;

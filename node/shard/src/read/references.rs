@@ -63,7 +63,8 @@ impl Query for ListReferences {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let (mut found, mut from) = (Vec::new(), Bytes::from(self.from.clone()));
+        let mut found = Vec::new();
+        let mut from = Bytes::from(self.from.clone());
         let end = shard.slots().end;
         for _ in 0..PAGE_ROWS {
             let rest = KeyRange::new(from, keys::slot_range(end, end).end);

@@ -171,7 +171,8 @@ impl RemoteShards {
         read: &ShardRead<'_>,
         deadline: Instant,
     ) -> Result<Option<Bytes>, RouteError> {
-        let (mut untried, mut pending) = (candidates.into_iter(), FuturesUnordered::new());
+        let mut untried = candidates.into_iter();
+        let mut pending = FuturesUnordered::new();
         loop {
             if let Some(node) = untried.next() {
                 pending.push(self.ask(node, group, read, deadline));

@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn source_that_stops_applying_is_replaced_by_an_up_to_date_replica() {
-        let (reports, group) = (RemoteReports::default(), GroupId(1));
+        let reports = RemoteReports::default();
+        let group = GroupId(1);
         let candidates = [1, 2, 3].map(NodeId);
         let replacement_after = |indexes: [u64; 3]| {
             let report = |(node, index): (NodeId, u64)| ReplicaStatus {
@@ -208,8 +209,10 @@ mod tests {
             has_quorum,
             ..ReplicaStatus::default()
         };
-        let (leader, follower) = (report(2, Some(2), 5, true), report(3, Some(2), 5, true));
-        let (deposed, removed) = (report(1, Some(1), 4, false), report(4, None, 9, true));
+        let leader = report(2, Some(2), 5, true);
+        let follower = report(3, Some(2), 5, true);
+        let deposed = report(1, Some(1), 4, false);
+        let removed = report(4, None, 9, true);
         let reports = [deposed, leader.clone(), follower, removed];
         assert_eq!(best_report(&reports, GroupId(1)), Some(&leader));
         assert_eq!(best_report(&reports, GroupId(2)), None);

@@ -229,7 +229,8 @@ impl Router {
     /// Groups `items` by the shard of their `slot`, in ascending order of slot.
     pub fn group_by_shard<T>(&self, mut items: Vec<T>, slot: impl Fn(&T) -> u16) -> Vec<Vec<T>> {
         items.sort_by_cached_key(&slot);
-        let (mut groups, mut end) = (Vec::<Vec<T>>::new(), 0);
+        let mut groups = Vec::<Vec<T>>::new();
+        let mut end = 0;
         for item in items {
             match groups.last_mut().filter(|_| slot(&item) < end) {
                 Some(group) => group.push(item),

@@ -123,7 +123,8 @@ impl<K: Hash + Eq + Clone, V: CacheWeight> RowCache<K, V> {
 
     #[cfg(test)]
     pub(super) fn shrink_to(&mut self, rows: usize) {
-        (self.rows_max, self.entries_min) = (rows, 0);
+        self.rows_max = rows;
+        self.entries_min = 0;
         self.trim([].iter());
     }
 

@@ -72,7 +72,8 @@ impl CachedConversation {
     fn audience(&mut self) -> Arc<Audience> {
         let state = self.state.as_ref().expect("a conversation that emits an event exists");
         let audience = self.audience.get_or_insert_with(|| {
-            let (kind, members) = (state.head.kind.clone(), state.members.clone());
+            let kind = state.head.kind.clone();
+            let members = state.members.clone();
             Arc::new(Audience { kind, members, is_channel: state.head.is_channel() })
         });
         Arc::clone(audience)
@@ -103,7 +104,8 @@ impl CommandExecutor {
     ) -> Self {
         let cache_bytes = DEFAULT_CACHE_BYTES;
         let (conversations, users) = capacities(cache_bytes, &slots);
-        let (conversations, users) = (RowCache::new(conversations), RowCache::new(users));
+        let conversations = RowCache::new(conversations);
+        let users = RowCache::new(users);
         let tables = Arc::new(MeteredTables::new(tables));
         let targets = TargetCache::new();
         Self { group, slots, tables, targets, conversations, users, cache_bytes, counters, feed }
@@ -490,7 +492,8 @@ fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
         && !applied.writes.members.is_empty()
         && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::AddToList { .. }))
     {
-        let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
+        let user = message.sender.clone();
+        let event = chat::UserEvent::VisibilityChanged;
         pending.events.push(ShardEvent::User { user, event });
     }
 }
@@ -521,7 +524,8 @@ fn record_blocks(
     cached.blocks = blocks;
     for op in &applied.outbox {
         if let chat::OutboxOp::ListBlock { user, .. } = op {
-            let (user, event) = (user.clone(), chat::UserEvent::VisibilityChanged);
+            let user = user.clone();
+            let event = chat::UserEvent::VisibilityChanged;
             pending.events.push(ShardEvent::User { user, event });
         }
     }

@@ -71,7 +71,8 @@ impl CommandExecutor {
         before: Timestamp,
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
-        let (group, trimmed) = (self.group, self.feed.trimmed);
+        let group = self.group;
+        let trimmed = self.feed.trimmed;
         let stored = scan_feed(&*self.tables, group, trimmed, TRIM_ROWS_MAX)?;
         let in_batch = pending.feed.rows.range(trimmed + 1..);
         let in_batch = in_batch.map(|(last, row)| (keys::feed(group, *last), row.clone()));

@@ -69,7 +69,8 @@ impl<'a> SnapshotInstaller<'a> {
     }
 
     pub(super) fn stage(&self, rows: Vec<Row>) -> Result<(), FatalError> {
-        let (is_initial, mut writer) = (self.is_initial()?, BatchWriter::new(self.tables));
+        let is_initial = self.is_initial()?;
+        let mut writer = BatchWriter::new(self.tables);
         for (key, value) in rows {
             if !self.owns(&key) {
                 if within(keys::slot_range(0, chat::SLOTS), &key) {
@@ -156,7 +157,8 @@ impl<'a> SnapshotInstaller<'a> {
     fn replace_other_rows(&self, slots: Range<u16>) -> Result<(), FatalError> {
         let mut old = SnapshotView::open(self.group, slots, self.tables)?;
         let mut staged = self.staged_rows()?;
-        let (mut old_row, mut new_row) = (old.next()?, staged.next()?);
+        let mut old_row = old.next()?;
+        let mut new_row = staged.next()?;
         let mut writer = BatchWriter::new(self.tables);
         let mut previous_unit = None;
         while let Some(key) = min_key(old_row.as_ref(), new_row.as_ref()) {

@@ -23,7 +23,8 @@ impl CommandExecutor {
     ) -> Result<Outcome, FatalError> {
         let state_before = self.key_backup_state(id, pending)?;
         let usage_before = self.storage_usage(id, &pending.assets)?;
-        let (mut replaced, mut writes) = (BackupSize::default(), Vec::new());
+        let mut replaced = BackupSize::default();
+        let mut writes = Vec::new();
         let mut changes_entry = false;
         for (generation, entry, data) in command.entry_writes(&state_before) {
             let key = keys::key_backup_entry(id, generation, entry);
@@ -39,7 +40,8 @@ impl CommandExecutor {
 
         let user = &mut load_user(&mut self.users, &*self.tables, id)?.state;
         let requested_before = user.as_ref().map(|user| user.cleanup.requested);
-        let (mut state, mut usage) = (state_before, usage_before);
+        let mut state = state_before;
+        let mut usage = usage_before;
         let outcome =
             chat::apply_key_backup(user.as_mut(), &mut state, &mut usage, at, command, replaced);
         let (Outcome::Accepted(_), Some(user)) = (&outcome, user.as_ref()) else {

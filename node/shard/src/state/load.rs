@@ -27,10 +27,12 @@ pub(super) fn conversation(
     id: ConversationId,
 ) -> Result<(Option<Conversation>, Blocks), StoreError> {
     let rows = scan_all(tables, keys::conversation_range(id))?;
-    let (mut head, mut blocks) = (None, Blocks::default());
+    let mut head = None;
+    let mut blocks = Blocks::default();
     let mut usage = Vec::new();
-    let (mut members, mut sender_states, mut cursors) =
-        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut members = BTreeMap::new();
+    let mut sender_states = BTreeMap::new();
+    let mut cursors = BTreeMap::new();
     let mut ended = BTreeMap::new();
     for (key, value) in rows {
         match keys::parse(&key).map_err(corrupt_row)? {
@@ -76,9 +78,12 @@ pub(super) fn conversation(
 /// Loads a user's complete state.
 pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, StoreError> {
     let rows = scan_all(tables, keys::user_range(id))?;
-    let (mut account, mut settings) = (None, row::Settings::default());
-    let (mut devices, mut conversations) = (BTreeMap::new(), BTreeMap::new());
-    let (mut registrations, mut blocks) = (Vec::new(), BTreeMap::new());
+    let mut account = None;
+    let mut settings = row::Settings::default();
+    let mut devices = BTreeMap::new();
+    let mut conversations = BTreeMap::new();
+    let mut registrations = Vec::new();
+    let mut blocks = BTreeMap::new();
     for (key, value) in rows {
         match keys::parse(&key).map_err(corrupt_row)? {
             Key::PushRegistration(..)

@@ -224,7 +224,9 @@ mod tests {
         let tables = MemoryTables::new();
         let put = |key, value| put_row(&tables, key, value).expect("in memory");
         let get = |key: Bytes| tables.get(&key).expect("in memory");
-        let (kept, new, dropped) = (GroupId(2), GroupId(3), GroupId(4));
+        let kept = GroupId(2);
+        let new = GroupId(3);
+        let dropped = GroupId(4);
         let counters = OutboxCounters { next: 8, done: 6 };
         let feed = FeedBounds { last: 5, trimmed: 1, parent: Some((GroupId(1), 9)) };
         for (group, slots, item) in [(kept, 0..50, "first"), (dropped, 50..100, "second")] {

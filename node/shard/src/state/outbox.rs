@@ -198,7 +198,8 @@ impl Outbox {
         status: &mut watch::Receiver<OutboxStatus>,
         propose_done: &impl Fn(Bytes) -> F,
     ) -> Result<(), FatalError> {
-        let (mut progress, mut backoff) = (DeliveryProgress::default(), BACKOFF_MIN);
+        let mut progress = DeliveryProgress::default();
+        let mut backoff = BACKOFF_MIN;
         let mut in_flight = FuturesUnordered::new();
         let mut backing_off: FuturesUnordered<BoxFuture<'static, u64>> = FuturesUnordered::new();
         loop {
@@ -252,7 +253,8 @@ impl Outbox {
     ) -> Result<Vec<(u64, OutboxOp)>, FatalError> {
         self.read_ahead(counters, progress)?;
         let mut seen_keys = BTreeSet::new();
-        let (mut items, mut moved) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut moved = Vec::new();
         for (number, item) in &mut progress.pending {
             if !seen_keys.insert(item.ordering_key.clone()) || item.is_started {
                 continue;
@@ -307,7 +309,9 @@ impl Outbox {
     pub(crate) fn encode_command(&self, op: &OutboxOp) -> Result<Bytes, FatalError> {
         let (user, command) = match op {
             OutboxOp::ReportUsage { user, conversation, report } => {
-                let (user, conversation, report) = (user.clone(), *conversation, *report);
+                let user = user.clone();
+                let conversation = *conversation;
+                let report = *report;
                 return Ok(proto::Command::ReportUsage { user, conversation, report }.encode());
             }
             OutboxOp::AddToList { user, conversation, to } => {

@@ -205,8 +205,8 @@ impl PendingBatch {
         if state.head.is_channel() {
             return;
         }
-        let (stored_before, stores) =
-            (members_before > MEMBERS_WITHOUT_SUMMARY_MAX, state.stores_receipts());
+        let stored_before = members_before > MEMBERS_WITHOUT_SUMMARY_MAX;
+        let stores = state.stores_receipts();
         if stored_before != stores {
             self.members.extend(state.members.keys().map(|user| (id, user.clone())));
         }

@@ -544,7 +544,8 @@ impl ShardReader {
     /// After a read error, all remaining slots are included, so the caller gets the error when it
     /// reads them.
     pub fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
-        let (mut from, mut found) = (slots.start, Vec::new());
+        let mut from = slots.start;
+        let mut found = Vec::new();
         while from < slots.end {
             let rest = keys::slot_range(from, slots.end);
             let rest = KeyRange::new(rest.start, rest.end);
@@ -564,7 +565,8 @@ impl ShardReader {
     /// between heads.
     pub fn conversations_in_slot(&self, slot: u16) -> Result<Vec<ConversationId>, StoreError> {
         let range = keys::conversation_states_range(slot);
-        let (mut from, mut found) = (range.start, Vec::new());
+        let mut from = range.start;
+        let mut found = Vec::new();
         loop {
             let rest = KeyRange::new(from, range.end.clone());
             let next = self.tables.scan(rest, Direction::Ascending, 1)?;

@@ -16,10 +16,12 @@ pub(super) fn apply(
 ) -> Result<Outcome, FatalError> {
     match command {
         ReportCommand::Create(report) => {
-            let (last_key, open_key) = (keys::last_report(), keys::open_reports(&report.reporter));
+            let last_key = keys::last_report();
+            let open_key = keys::open_reports(&report.reporter);
             let last = read_current_row(tables, pending, &last_key, row::decode_last_report)?;
             let open = read_current_row(tables, pending, &open_key, row::decode_open_reports)?;
-            let (mut last, mut open) = (last.unwrap_or_default(), open.unwrap_or_default());
+            let mut last = last.unwrap_or_default();
+            let mut open = open.unwrap_or_default();
             let outcome = chat::create_report(&mut last, &mut open, at, report);
             pending.is_no_op = !matches!(outcome, Outcome::Accepted(_));
             if let Outcome::Accepted(_) = outcome {

@@ -59,7 +59,8 @@ impl SnapshotView {
 
 impl RowReader for SnapshotView {
     fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<(Bytes, Bytes)>>, FatalError> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max || rows.is_empty() {
             let Some((key, value)) = self.next()? else {
                 break;

@@ -100,8 +100,9 @@ impl ShardStateMachine {
         initial_slots: Range<u16>,
         tables: Arc<dyn Tables>,
     ) -> Result<Self, FatalError> {
-        let (listener, outbox, owners) =
-            (Arc::new(NoopListener), OutboxHandle::detached(), SlotOwners::default());
+        let listener = Arc::new(NoopListener);
+        let outbox = OutboxHandle::detached();
+        let owners = SlotOwners::default();
         Self::open(group, initial_slots, tables, listener, outbox, owners)
     }
 
@@ -201,7 +202,8 @@ impl ShardStateMachine {
         }
         self.notify_outbox();
         if !pending.events.is_empty() {
-            let (events, indexes) = (&pending.events[..], &pending.event_indexes[..]);
+            let events = &pending.events[..];
+            let indexes = &pending.event_indexes[..];
             self.listener.on_batch(&EventBatch { group: self.group, events, indexes });
         }
         if pending.message_bytes != pending.erased_bytes {

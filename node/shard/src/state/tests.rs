@@ -90,8 +90,8 @@ impl TestShard {
     ) -> Result<Self, FatalError> {
         let listener = Arc::new(RecordingListener::default());
         let outbox = Outbox::new(GROUP, Arc::clone(&tables), Router::new(route));
-        let (shard_listener, handle) =
-            (Arc::clone(&listener) as Arc<dyn ShardListener>, outbox.handle());
+        let shard_listener = Arc::clone(&listener) as Arc<dyn ShardListener>;
+        let handle = outbox.handle();
         let slots = 0..chat::SLOTS;
         let owners = SlotOwners::default();
         let machine = ShardStateMachine::open(
@@ -209,7 +209,8 @@ impl CommandGenerator {
     }
 
     fn send(&self) -> Command {
-        let (from, id) = (self.name(), format!("m{}", self.below(12)));
+        let from = self.name();
+        let id = format!("m{}", self.below(12));
         let device = self.device(from);
         let order = (self.below(2) == 0).then(|| 1 + self.below(8));
         if self.below(2) == 0 {
@@ -255,7 +256,8 @@ impl CommandGenerator {
     }
 
     fn rename(&self) -> Command {
-        let (by, name) = (user(self.name()), format!("name {}", self.below(3)));
+        let by = user(self.name());
+        let name = format!("name {}", self.below(3));
         Command::Conversation {
             id: team(),
             command: chat::Command::UpdateGroup { by, name: Some(name), custom: None },
@@ -309,7 +311,8 @@ impl CommandGenerator {
     }
 
     fn push_command(&self) -> PushCommand {
-        let (one, other) = (self.below(6), self.below(6));
+        let one = self.below(6);
+        let other = self.below(6);
         match self.below(10) {
             0 => PushCommand::Add {
                 device: DeviceId(1 + other),

@@ -94,8 +94,10 @@ impl FakeCluster {
         (name, body): (&str, chat::Body),
     ) -> Seq {
         let message_id = MessageId::parse(name).expect("tests use short texts");
-        let (sender, device) = (from.user.clone(), from.device);
-        let (order, grant_epoch) = (None, GrantEpoch::default());
+        let sender = from.user.clone();
+        let device = from.device;
+        let order = None;
+        let grant_epoch = GrantEpoch::default();
         let message = chat::SendMessage {
             sender,
             device,
@@ -134,8 +136,10 @@ impl FakeCluster {
     pub fn create_team(&self, owner: &Identity, member: &Identity) -> ConversationId {
         let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
-        let (owner, members) = (owner.user.clone(), [member.user.clone()].into());
-        let (name, history) = (String::new(), HistoryVisibility::All);
+        let owner = owner.user.clone();
+        let members = [member.user.clone()].into();
+        let name = String::new();
+        let history = HistoryVisibility::All;
         self.apply(
             id,
             &Command::CreateGroup {
@@ -186,9 +190,12 @@ impl FakeCluster {
         by: &Identity,
         member: &Identity,
     ) {
-        let (fake, owner, member) = (Arc::clone(self), by.clone(), member.user.clone());
+        let fake = Arc::clone(self);
+        let owner = by.clone();
+        let member = member.user.clone();
         *self.tables.after_member_read.lock() = Some(Box::new(move || {
-            let (by, name) = (|| owner.user.clone(), Some("secret".to_owned()));
+            let by = || owner.user.clone();
+            let name = Some("secret".to_owned());
             fake.apply(id, &Command::RemoveMember { by: by(), member });
             fake.apply(id, &Command::UpdateGroup { by: by(), name, custom: None });
             fake.send_in(id, &owner, None, "secret");

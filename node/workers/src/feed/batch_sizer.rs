@@ -74,7 +74,8 @@ impl BatchSizer {
     }
 
     pub(super) fn record_success(&mut self) {
-        (self.batch_failures, self.event_failures) = (0, 0);
+        self.batch_failures = 0;
+        self.event_failures = 0;
         self.successes = self.successes.saturating_add(1);
         if self.successes >= SUCCESSES_TO_GROW {
             self.bytes_max = (2 * self.bytes_max).min(BATCH_BYTES_MAX);
@@ -101,7 +102,8 @@ impl BatchSizer {
         } else if count == 1 {
             Retry::WithoutContent
         } else {
-            (self.bytes_max, self.successes) = (bytes.div_ceil(2), 0);
+            self.bytes_max = bytes.div_ceil(2);
+            self.successes = 0;
             Retry::Smaller
         }
     }
@@ -115,7 +117,8 @@ mod tests {
     #[test]
     fn batches_shrink_to_what_the_endpoint_takes_and_grow_again() {
         for kind in [TooLarge, NoResponse, Refused] {
-            let (mut sizer, mut accepted) = (BatchSizer::new(), 0);
+            let mut sizer = BatchSizer::new();
+            let mut accepted = 0;
             for _ in 0..200 {
                 let count = sizer.bytes_max() / 500;
                 if count <= 20 {

@@ -83,7 +83,9 @@ impl ShardStream<'_> {
 
     /// Reads ahead, but no further than a page with room for `limit` more events can use.
     async fn fill(&mut self, shards: &Shards, limit: usize) -> Result<(), Problem> {
-        let (slot, group, after) = (self.feed.slots.start, self.feed.group, self.position);
+        let slot = self.feed.slots.start;
+        let group = self.feed.group;
+        let after = self.position;
         let rows_max =
             if shards.local_shard(slot).is_some() { LOCAL_ROWS_MAX } else { REMOTE_ROWS_MAX };
         let end = self.end.min(after.saturating_add(limit as u64));
@@ -105,7 +107,8 @@ pub(super) async fn next_events(
     let mut streams = Vec::new();
     for feed in feeds {
         let until = query.until.map_or(u64::MAX, |until| until.position(feed.group));
-        let (position, end) = (query.after.position(feed.group), feed.bounds.last.min(until));
+        let position = query.after.position(feed.group);
+        let end = feed.bounds.last.min(until);
         let is_unblocked = position > 0 || feed.bounds.parent.is_none();
         streams.push(ShardStream { feed, position, end, is_unblocked, buffer: VecDeque::new() });
     }

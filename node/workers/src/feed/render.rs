@@ -95,7 +95,9 @@ pub(super) async fn page(
             }
             let data = queues.of(feeds, event).rendered.pop_front().ok_or_else(unavailable)?;
             let separator = if page.count == 0 { "" } else { "," };
-            let (group, kind, time) = (group.0, event.kind, rfc3339(*at));
+            let group = group.0;
+            let kind = event.kind;
+            let time = rfc3339(*at);
             let length_before = page.events.len();
             write!(
                 page.events,
@@ -118,7 +120,8 @@ pub(super) async fn page(
 pub(super) fn without_content(event: &str) -> Option<String> {
     let mut event: Value = proto::json::from_str(event).ok()?;
     let data = event.get_mut("data")?.as_object_mut()?;
-    let (field_count, is_message) = (data.len(), data.contains_key("messageText"));
+    let field_count = data.len();
+    let is_message = data.contains_key("messageText");
     data.retain(|name, _| METADATA_FIELDS.contains(&name.as_str()));
     if data.len() == field_count {
         return None;
@@ -207,7 +210,9 @@ impl Query for RenderEvents {
 
     fn run(&self, shard: &LocalShard) -> Result<RenderedEvents, QueryError> {
         let mut renderer = Renderer::new(shard, &self.events);
-        let (slots, mut data, mut bytes) = (shard.slots(), Vec::new(), 0);
+        let slots = shard.slots();
+        let mut data = Vec::new();
+        let mut bytes = 0;
         for event in self.events.iter().take_while(|event| slots.contains(&event.subject.slot())) {
             let rendered =
                 serde_json::to_string(&renderer.data(event)?).expect("an event serializes");
@@ -299,7 +304,8 @@ impl<'a> Renderer<'a> {
     }
 
     fn conversation(&mut self, id: ConversationId) -> Result<EventData, StoreError> {
-        let (reader, conversation_id) = (self.reader, id.into());
+        let reader = self.reader;
+        let conversation_id = id.into();
         let Some(state) = self.load(id)? else {
             return Ok(EventData::UnknownConversation { conversation_id });
         };
@@ -376,7 +382,8 @@ impl<'a> Renderer<'a> {
                 kind == EventType::MessageCreated && self.read_ahead_bytes < READ_AHEAD_BYTES_MAX;
             let last = self.last_created.get(&conversation).filter(|_| may_read_ahead);
             let last = last.map_or(seq, |last| Seq(seq.0 + READ_AHEAD_MAX - 1).min(*last).max(seq));
-            let (after, limit) = (Seq(seq.0.saturating_sub(1)), READ_AHEAD_MAX as usize);
+            let after = Seq(seq.0.saturating_sub(1));
+            let limit = READ_AHEAD_MAX as usize;
             let messages = self.reader.messages(
                 conversation,
                 MessageRange { before: Some(last.next()), ..MessageRange::after(after, limit) },

@@ -80,7 +80,8 @@ impl TestFeed {
     }
 
     fn current_placement(&self) -> TestPlacement {
-        let (reader, mut slot) = (ShardReader::new(Arc::clone(&self.tables)), 0);
+        let reader = ShardReader::new(Arc::clone(&self.tables));
+        let mut slot = 0;
         let mut placement = TestPlacement::default();
         while let Some(group) = self.owners.owner(slot) {
             let slots = reader.feed(group, slot).expect("the owner has the slot").slots;
@@ -159,7 +160,8 @@ fn send(id: &str) -> Command {
 }
 
 fn change(id: &str, seq: u64, op: MessageOp) -> Command {
-    let (by, change_id) = (user("alice"), MessageId::parse(id).expect("valid"));
+    let by = user("alice");
+    let change_id = MessageId::parse(id).expect("valid");
     let change = ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(seq), op };
     Command::Conversation { id: direct("alice", "bob"), command: chat::Command::Change(change) }
 }

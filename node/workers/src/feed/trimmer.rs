@@ -42,11 +42,13 @@ impl FeedTrimmer {
     async fn trim(&self) -> Result<(), Problem> {
         let retention = self.feed.meta.config().settings.event_retention;
         let before = Timestamp(self.clock.now().0.saturating_sub(retention.as_secs() * 1000));
-        let (shards, store_error) = (&self.feed.shards, |error| problems::from_store(&error));
+        let shards = &self.feed.shards;
+        let store_error = |error| problems::from_store(&error);
         let mut has_trimmed = true;
         while std::mem::take(&mut has_trimmed) {
             for shard in shards.all_local() {
-                let (group, slot) = (shard.group(), shard.slots().start);
+                let group = shard.group();
+                let slot = shard.slots().start;
                 if !self.cluster.is_leader(slot) {
                     continue;
                 }

@@ -46,7 +46,8 @@ impl EventFeed {
     /// Waits until one of the shards has changed since `feeds` were read, or cannot be asked.
     pub(super) async fn wait_for_change(&self, feeds: Vec<ShardFeed>) {
         sleep(CHECK_INTERVAL_MIN).await;
-        let (mut local, mut remote) = (Vec::new(), FuturesUnordered::new());
+        let mut local = Vec::new();
+        let mut remote = FuturesUnordered::new();
         for feed in feeds {
             match self.shards.local_shard(feed.slots.start) {
                 Some(_) => local.push(feed),

@@ -54,7 +54,8 @@ pub struct WebhookSender {
 impl WebhookSender {
     /// Never returns.
     pub async fn run(self) {
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
             while let Some(ended) = tasks.try_join_next() {
@@ -170,7 +171,8 @@ impl Delivery<'_> {
 
     fn advance(&mut self, cursor: FeedCursor) {
         self.webhook.progress.cursor = cursor.to_string();
-        (self.cursor, self.failed_batch_end) = (cursor, None);
+        self.cursor = cursor;
+        self.failed_batch_end = None;
     }
 
     /// Tries to deliver a batch. Returns how long to wait before the next attempt, if at all.
@@ -219,7 +221,8 @@ impl Delivery<'_> {
                 metrics::counter!("synod_webhook_events_total").increment(page.count as u64);
                 self.advance(page.cursor.clone());
                 self.sizer.record_success();
-                (self.webhook.progress.succeeded_at, self.failures) = (Some(clock.now()), 0);
+                self.webhook.progress.succeeded_at = Some(clock.now());
+                self.failures = 0;
                 return Ok(());
             }
             Ok(response) => (format!("HTTP status {}", response.status), response.retry_after),

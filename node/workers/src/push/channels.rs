@@ -156,7 +156,8 @@ impl ChannelQueue {
             && let Some(channel) = self.waiting.pop_due(now)
         {
             if self.walking.insert(channel) {
-                let (shards, members) = (shards.clone(), self.member_tx.clone());
+                let shards = shards.clone();
+                let members = self.member_tx.clone();
                 self.walks.spawn(async move { (channel, walk(shards, channel, members).await) });
             } else {
                 self.waiting.push(channel);

@@ -117,8 +117,10 @@ mod tests {
     #[test]
     fn apns_alert_has_the_names_and_only_a_plaintext_preview() {
         let aps = |text: Option<&str>| {
-            let (sender, sender_name) = (shard::testing::user("u1"), "Ann".to_owned());
-            let (group_name, text) = (Some("Team".to_owned()), text.map(str::to_owned));
+            let sender = shard::testing::user("u1");
+            let sender_name = "Ann".to_owned();
+            let group_name = Some("Team".to_owned());
+            let text = text.map(str::to_owned);
             let message = Some(MessagePreview { sender, sender_name, group_name, text });
             PushContent { unread: 1, message, badge: Some(3) }.aps()
         };

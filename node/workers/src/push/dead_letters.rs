@@ -78,7 +78,9 @@ impl Query for ListDeadLetters {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let (mut letters, mut slot, mut reads) = (Vec::new(), self.slots.start, 0);
+        let mut letters = Vec::new();
+        let mut slot = self.slots.start;
+        let mut reads = 0;
         let end = self.slots.end.min(shard.slots().end);
         while slot < end && reads < QUERY_READS_MAX {
             let users = shard.push_users(slot)?;
@@ -93,7 +95,8 @@ impl Query for ListDeadLetters {
                     return Ok((letters, end));
                 }
             }
-            (slot, reads) = (slot + 1, reads + 1 + users.len());
+            slot += 1;
+            reads = reads + 1 + users.len();
         }
         Ok((letters, slot))
     }

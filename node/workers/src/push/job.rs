@@ -87,7 +87,8 @@ impl PushJob {
         &self,
         channels: &mut Vec<ConversationId>,
     ) -> Result<(UserRetries, Vec<NextRun>), Problem> {
-        let (shards, mut next) = (&self.context.shards, Vec::new());
+        let shards = &self.context.shards;
+        let mut next = Vec::new();
         let mut pushes = shards.push_registrations(&self.user).await?;
         // Lifting a suspension causes another job.
         let is_suspended = |account: Account| account.state == AccountState::Suspended;
@@ -303,7 +304,8 @@ impl PushJob {
         tracing::warn!(push = %delivery.push, number = delivery.number, %reason, "giving up on push notification; it becomes a dead letter");
         let kind = delivery.registration.target.kind();
         metrics::counter!("synod_push_dead_letters_total", "kind" => kind).increment(1);
-        let (number, attempts) = (delivery.number, u64::from(attempts));
+        let number = delivery.number;
+        let attempts = u64::from(attempts);
         let command = PushCommand::GiveUp { number, attempts, reason };
         self.propose(delivery.push, command).await
     }

@@ -98,10 +98,11 @@ impl<'a> PendingScan<'a> {
                 batches.push((push, batch));
             }
         }
-        let (mut devices, mut remaining) = (Vec::new(), VecDeque::new());
+        let mut devices = Vec::new();
+        let mut remaining = VecDeque::new();
         if !batches.is_empty() {
-            let (all_devices, entries) =
-                (shards.devices(user).await?, shards.list_entries(user).await?);
+            let all_devices = shards.devices(user).await?;
+            let entries = shards.list_entries(user).await?;
             devices.extend(all_devices.into_iter().map(|(id, _)| id));
             let unmuted = entries.into_iter().filter(|(_, entry)| !entry.muted);
             let mut ids: Vec<ConversationId> = unmuted.map(|(id, _)| id).collect();
@@ -140,7 +141,8 @@ impl<'a> PendingScan<'a> {
         ids.extend(self.remaining.drain(..).flatten());
         ids.sort_unstable();
         ids.dedup();
-        (self.remaining, self.recency) = (group_by_shard(self.shards, ids), Recency::Linearizable);
+        self.remaining = group_by_shard(self.shards, ids);
+        self.recency = Recency::Linearizable;
     }
 
     /// Returns the batches that are not empty. Stops reading once all are full; the other pending
@@ -218,7 +220,8 @@ impl<'a> PendingScan<'a> {
 
 fn group_by_shard(shards: &Shards, mut ids: Vec<ConversationId>) -> VecDeque<Vec<ConversationId>> {
     ids.sort_by_key(ConversationId::slot);
-    let (mut groups, mut rest) = (VecDeque::new(), &ids[..]);
+    let mut groups = VecDeque::new();
+    let mut rest = &ids[..];
     while let Some(first) = rest.first() {
         let end = match shards.local_shard(first.slot()) {
             Some(shard) => shard.slots().end,
@@ -264,7 +267,8 @@ impl Query for FindPending {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<PendingMessages, QueryError> {
-        let (slots, mut output) = (shard.slots(), PendingMessages::default());
+        let slots = shard.slots();
+        let mut output = PendingMessages::default();
         let in_shard = self.conversations.iter().take_while(|(id, _)| slots.contains(&id.slot()));
         for (id, marks) in in_shard {
             output.rows += 1;
@@ -364,14 +368,16 @@ impl Query for CheckNotification {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let (user, id) = (&self.user, self.conversation);
+        let user = &self.user;
+        let id = self.conversation;
         let view = shard.view(id, &[user])?;
         let Some((news_after, view)) = view.and_then(|view| Some((view.news_after(user)?, view)))
         else {
             return Ok(self.while_pending.is_none().then(PushContent::default));
         };
         let after = news_after.max(view.user_progress(user).foreground);
-        let (before, direction) = (Some(view.head.last_seq.next()), Direction::NewestFirst);
+        let before = Some(view.head.last_seq.next());
+        let direction = Direction::NewestFirst;
         let range = MessageRange { after, before, limit: SCAN_MESSAGES_MAX, direction };
         let newest = find_message(shard, id, range, |message| message.notifies(user))?;
         if self.while_pending.is_some_and(|seq| seq <= after || newest.is_none()) {
@@ -415,7 +421,8 @@ mod tests {
     #[tokio::test]
     async fn scan_stops_at_the_first_pending_message_and_then_at_a_full_batch() {
         let (fake, state) = fake_delivery_node();
-        let (bob, pushes) = (fake.create_user("bob", 2), one_registration());
+        let bob = fake.create_user("bob", 2);
+        let pushes = one_registration();
         for number in 0..2 * NOTIFICATIONS_OUTSTANDING_MAX {
             fake.send_direct(&fake.create_user(&format!("anna{number}"), 1), "bob", "hello");
         }
@@ -432,7 +439,8 @@ mod tests {
     #[tokio::test]
     async fn handshakes_and_silent_messages_do_not_trigger_notifications() {
         let (fake, state) = fake_delivery_node();
-        let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+        let alice = fake.create_user("alice", 1);
+        let bob = fake.create_user("bob", 2);
         let id = ConversationId::direct(&alice.user, &bob.user);
         let pushes = one_registration();
         let pending_items = async || {
@@ -445,7 +453,8 @@ mod tests {
         assert_eq!(pending_items().await, []);
         fake.rekey(id, &bob, Some(user("alice")), 1);
         fake.rekey(id, &alice, Some(user("bob")), 2);
-        let (epoch, content) = (chat::Epoch(3), chat::MlsContent::Message(vec![1]));
+        let epoch = chat::Epoch(3);
+        let content = chat::MlsContent::Message(vec![1]);
         let payload = chat::EncryptedPayload { epoch, content, silent: true };
         let body = chat::Body { encrypted: Some(payload.into()), ..Default::default() };
         assert_eq!(fake.send_body(id, &alice, None, ("reaction", body)), Seq(4));
@@ -458,7 +467,8 @@ mod tests {
     #[tokio::test]
     async fn unread_count_is_exact_despite_many_own_messages() {
         let (fake, state) = fake_delivery_node();
-        let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+        let alice = fake.create_user("alice", 1);
+        let bob = fake.create_user("bob", 2);
         let id = ConversationId::direct(&alice.user, &bob.user);
         let send = |from: &shard::read::profiles::Identity, to: &str, count: u64, prefix: &str| {
             (0..count).for_each(|n| {

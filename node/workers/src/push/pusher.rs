@@ -286,8 +286,8 @@ impl Pusher {
     /// Returns whether a user in `slot` may have a registration and is led by this node. One who is
     /// led by another node is left to a scan, in case this node becomes the leader.
     fn check_here_or_defer(&mut self, slot: u16) -> bool {
-        let (is_registered, is_led) =
-            (self.registered_slots.contains(&slot), self.leader_slots.contains(slot));
+        let is_registered = self.registered_slots.contains(&slot);
+        let is_led = self.leader_slots.contains(slot);
         if is_registered && !is_led {
             self.timers.request_scan([slot], Instant::now());
         }
@@ -383,7 +383,8 @@ impl Pusher {
     /// Starts a job for the next user that the scan has found, reading at most one slot for it.
     fn scan_step(&mut self) {
         if self.scanned.is_empty() {
-            let (shards, now) = (&self.context.shards, Instant::now());
+            let shards = &self.context.shards;
+            let now = Instant::now();
             self.scanned =
                 self.timers.scan_next_slot(shards, now, |shard, slot| shard.push_users(slot));
             if let Some(slot) = self.scanned.first().map(UserId::slot) {

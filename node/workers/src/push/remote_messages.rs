@@ -88,7 +88,8 @@ impl Query for FindRecipients {
 
     fn run(&self, shard: &LocalShard) -> Result<RecipientPage, QueryError> {
         let feed = shard.feed(shard.group(), self.slot)?;
-        let (group, end) = (feed.group, feed.bounds.last);
+        let group = feed.group;
+        let end = feed.bounds.last;
         let user_slots = self.user_slots.clone();
         let mut position = Position { group, shard_slots: feed.slots, user_slots, event: end };
         let after = self.after.as_ref().filter(|after| {
@@ -106,7 +107,8 @@ impl Query for FindRecipients {
             !after.user_slots.iter().any(|old| old.start <= new.start && new.end <= old.end)
         });
         position.event = after.event;
-        let (mut conversations, mut members_read) = (BTreeSet::new(), 0);
+        let mut conversations = BTreeSet::new();
+        let mut members_read = 0;
         for (_, FeedEvent { kind, subject }) in events {
             if members_read >= MEMBERS_READ_MAX {
                 break;
@@ -191,7 +193,8 @@ pub(super) struct RemoteMessages {
 
 impl RemoteMessages {
     pub(super) fn new(shards: Shards) -> Self {
-        let (remote, polls) = (BTreeMap::new(), JoinSet::new());
+        let remote = BTreeMap::new();
+        let polls = JoinSet::new();
         Self { shards, remote, polls, next_poll_at: Instant::now() }
     }
 
@@ -202,7 +205,8 @@ impl RemoteMessages {
             return false;
         }
         self.next_poll_at = Instant::now() + POLL_INTERVAL;
-        let (slots, count_before) = (self.remote_first_slots(), self.remote.len());
+        let slots = self.remote_first_slots();
+        let count_before = self.remote.len();
         self.remote.retain(|slot, _| slots.contains(slot));
         let has_become_local = self.remote.len() < count_before;
         for slot in slots {
@@ -258,7 +262,8 @@ impl RemoteMessages {
     /// Returns the first slot of each shard that this node does not serve.
     fn remote_first_slots(&self) -> BTreeSet<u16> {
         let shards = self.shards.all_local();
-        let (mut remote, mut slot) = (BTreeSet::new(), 0);
+        let mut remote = BTreeSet::new();
+        let mut slot = 0;
         while slot < SLOTS {
             let local = shards.iter().map(LocalShard::slots).find(|slots| slots.contains(&slot));
             slot = match local {

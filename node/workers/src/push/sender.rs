@@ -78,7 +78,8 @@ impl PushSender {
         delivery: &PushDelivery<'_>,
         content: &PushContent,
     ) -> Result<Request, String> {
-        let (notification, now) = (&delivery.notification, self.clock.now());
+        let notification = &delivery.notification;
+        let now = self.clock.now();
         match &delivery.registration.target {
             PushTarget::Webhook { url, secret } => {
                 let body = json!({

@@ -105,7 +105,8 @@ impl FcmClient {
         let pair =
             pair.ok_or("push.fcm.account: expected an RSA private key in PKCS#8 PEM format")?;
         let header = json!({ "alg": "RS256", "typ": "JWT", "kid": account.private_key_id });
-        let (email, audience) = (account.client_email, format!("{}/", config.url));
+        let email = account.client_email;
+        let audience = format!("{}/", config.url);
         let claims = move |now: u64| {
             let expires_at = now + FCM_TOKEN_LIFETIME_SECONDS;
             json!({ "iss": email, "sub": email, "aud": audience, "iat": now, "exp": expires_at })

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn mismatched_key_pair_is_rejected() {
-        let (one, other) = (generate_key().expect("entropy"), generate_key().expect("entropy"));
+        let one = generate_key().expect("entropy");
+        let other = generate_key().expect("entropy");
         assert!(VapidSigner::from_key(&PushKey { public: other.public, ..one }).is_none());
     }
 }

@@ -75,7 +75,8 @@ impl RetentionChecker {
         cluster_retention: Option<Retention>,
     ) -> Result<CheckResult, StoreError> {
         let retry_at = Some(retry_time(now));
-        let (mut overdue_since, mut purged_up_to) = (None, None);
+        let mut overdue_since = None;
+        let mut purged_up_to = None;
         for _ in 0..COMMANDS_PER_CHECK_MAX {
             let Some(head) = shard.head(id)? else { return Ok(CheckResult::default()) };
             if head.has_members_to_purge() {

@@ -110,11 +110,13 @@ impl RetentionWorker {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut schedule = Schedule::new(capacity, self.clock.now());
-        let (mut due_checks, mut scan_checks) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut due_checks = FuturesUnordered::new();
+        let mut scan_checks = FuturesUnordered::new();
         for iteration in 0.. {
             // A check that proposes nothing never waits.
             yield_periodically(iteration).await;
-            let (now, cluster_retention) = (schedule.now, schedule.cluster_retention);
+            let now = schedule.now;
+            let cluster_retention = schedule.cluster_retention;
             while due_checks.len() < CHECKS_MAX
                 && let Some(id) = schedule.queue.pop_due(now, &schedule.leader_slots)
             {
@@ -145,14 +147,15 @@ impl RetentionWorker {
     fn tick(&self, schedule: &mut Schedule) {
         // Before the clock is read, so that only what the last tick left undone counts.
         metrics::gauge!("synod_retention_lag_seconds").set(schedule.lag().as_secs_f64());
-        let (now, seconds) =
-            (self.clock.now(), self.cluster.settings().message_retention.as_secs());
+        let now = self.clock.now();
+        let seconds = self.cluster.settings().message_retention.as_secs();
         let cluster_retention = (seconds > 0).then_some(Retention(seconds));
         // After the clock was stepped back, work that was due at once lies in the future.
         if now < schedule.now || cluster_retention != schedule.cluster_retention {
             schedule.queue.request_scan(0..SLOTS, now);
         }
-        (schedule.now, schedule.cluster_retention) = (now, cluster_retention);
+        schedule.now = now;
+        schedule.cluster_retention = cluster_retention;
         schedule.leader_slots = self.cluster.leader_slots();
         for id in schedule.queue.take_dirty(&self.hints.0, now) {
             schedule.queue.insert(id, now);
@@ -163,8 +166,8 @@ impl RetentionWorker {
     /// Returns the next conversation that the scan has found, reading at most one slot for it.
     fn scan_step(&self, schedule: &mut Schedule) -> Option<ConversationId> {
         if schedule.scanned.is_empty() {
-            let (shards, has_cluster_period) =
-                (&self.checker.shards, schedule.cluster_retention.is_some());
+            let shards = &self.checker.shards;
+            let has_cluster_period = schedule.cluster_retention.is_some();
             schedule.scanned =
                 schedule.queue.scan_next_slot(shards, schedule.now, |shard, slot| {
                     match has_cluster_period {

@@ -157,7 +157,8 @@ impl ServerItem {
     /// Returns the answer to a message that failed or whose outcome is unknown.
     pub fn rejected_message(echo: MessageEcho<'_>, problem: &Problem) -> Self {
         let (receiver_id, group_id) = destination_ids(echo.to);
-        let (sender_id, message_id) = (Name(echo.sender.to_owned()), echo.message_id.to_owned());
+        let sender_id = Name(echo.sender.to_owned());
+        let message_id = echo.message_id.to_owned();
         Self::RejectedMessage(RejectedMessage {
             sender_id: Some(sender_id),
             receiver_id,

@@ -173,7 +173,8 @@ fn echoing_a_delivery_with_a_flag_confirms_it() {
         item
     };
     let confirm = |read| {
-        let (conversation, seq) = (message.conversation, message.seq);
+        let conversation = message.conversation;
+        let seq = message.seq;
         Ok(PayloadItem::Confirm(ConfirmItem {
             conversation,
             seq,

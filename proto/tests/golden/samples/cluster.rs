@@ -67,7 +67,8 @@ pub(super) fn samples() -> Vec<Sample> {
     };
     let mut with_admission = bootstrap.clone();
     if let Command::Bootstrap { admission: empty, replication, .. } = &mut with_admission {
-        (*empty, *replication) = (admission, 2);
+        *empty = admission;
+        *replication = 2;
     }
     let push_key = PushKey { private: vec![1, 2, 3], public: vec![4; 65] };
     let ttl = Setting::AccessTokenTtl(std::time::Duration::from_secs(60));
@@ -151,7 +152,8 @@ fn move_samples() -> Vec<Sample> {
     let bootstrap_node =
         |id| (NodeId(id), NodeSpec { addresses: addresses(), zone: None, weight: 1 });
     let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-    let (group, to) = (GroupId(2), nodes(&[3, 4, 1]));
+    let group = GroupId(2);
+    let to = nodes(&[3, 4, 1]);
     let bootstrap = Command::Bootstrap {
         open_registration: false,
         cluster: ClusterId::parse("moved").expect("valid"),
@@ -257,7 +259,8 @@ fn feature_level_samples(bootstrap: cluster_config::Command) -> Vec<Sample> {
         unreachable!("expected a bootstrap command")
     };
     let node: NodeSpec = nodes[&NodeId(1)].clone();
-    let (secret, identity) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
+    let secret = Fingerprint([1; 32]);
+    let identity = Fingerprint([2; 32]);
     let admit = |supported_level| Command::Admit {
         secret,
         identity,
@@ -295,7 +298,8 @@ fn split_samples(bootstrap: cluster_config::Command) -> Vec<Sample> {
     use cluster_config::{Command, GroupId, apply};
     let mut config = None;
     apply(&mut config, 0, "system", &bootstrap);
-    let (group, to) = (GroupId(2), GroupId(4));
+    let group = GroupId(2);
+    let to = GroupId(4);
     let commands = [
         ("split_shard", Command::SplitShard { group, slots: 5461..8000, if_epoch: 1 }),
         ("finish_split", Command::FinishSplit { group, to }),

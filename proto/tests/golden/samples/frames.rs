@@ -23,7 +23,8 @@ pub(super) fn samples() -> Vec<Sample> {
     };
     let client = [
         ("hello", {
-            let (token, version) = ("t".into(), frame::VERSION);
+            let token = "t".into();
+            let version = frame::VERSION;
             ClientFrame::Hello(frames::Hello {
                 token,
                 version,
@@ -33,7 +34,9 @@ pub(super) fn samples() -> Vec<Sample> {
             })
         }),
         ("hello_resuming", {
-            let (token, version, resume) = ("t".into(), frame::VERSION, Some("r".into()));
+            let token = "t".into();
+            let version = frame::VERSION;
+            let resume = Some("r".into());
             ClientFrame::Hello(frames::Hello {
                 token,
                 version,
@@ -43,7 +46,8 @@ pub(super) fn samples() -> Vec<Sample> {
             })
         }),
         ("hello_asking_for_nodes", {
-            let (token, version) = ("t".into(), frame::VERSION);
+            let token = "t".into();
+            let version = frame::VERSION;
             ClientFrame::Hello(frames::Hello {
                 token,
                 version,

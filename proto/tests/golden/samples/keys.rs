@@ -7,7 +7,9 @@ use super::{Sample, direct, message, sample, user};
 
 pub(super) fn samples() -> Vec<Sample> {
     use keys::Key;
-    let (id, device, alice) = (direct(), message().device, user("alice"));
+    let id = direct();
+    let device = message().device;
+    let alice = user("alice");
     let group = cluster_config::GroupId(7);
     let message_id = message().message_id;
     let asset_id = AssetId::new(*b"0123456789abcdef");

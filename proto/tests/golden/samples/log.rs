@@ -16,7 +16,9 @@ use super::{
 };
 
 pub(super) fn samples() -> Vec<Sample> {
-    let (alice, bob, device) = (user("alice"), user("bob"), message().device);
+    let alice = user("alice");
+    let bob = user("bob");
+    let device = message().device;
     let conversation = |command| Command::Conversation { id: direct(), command };
     let receipt = |seq| {
         (direct(), chat::Command::ConfirmInBackground { user: user("bob"), device, seq: Seq(seq) })
@@ -83,9 +85,12 @@ pub(super) fn samples() -> Vec<Sample> {
         })
     };
     let with_references = {
-        let (sender, message_id, body) =
-            (user("alice"), message().message_id, body_with_references());
-        let (receiver, order, grant_epoch) = (None, None, GrantEpoch::default());
+        let sender = user("alice");
+        let message_id = message().message_id;
+        let body = body_with_references();
+        let receiver = None;
+        let order = None;
+        let grant_epoch = GrantEpoch::default();
         let send = SendMessage {
             sender,
             device,
@@ -323,8 +328,11 @@ pub(super) fn samples() -> Vec<Sample> {
         ("forget_push", to_push(PushCommand::DiscardDeadLetter { number: 41 })),
     ];
     let sealed = encrypted_bodies().map(|(name, body)| {
-        let (sender, message_id) = (user("alice"), message().message_id);
-        let (receiver, order, grant_epoch) = (None, None, GrantEpoch::default());
+        let sender = user("alice");
+        let message_id = message().message_id;
+        let receiver = None;
+        let order = None;
+        let grant_epoch = GrantEpoch::default();
         let send = SendMessage {
             sender,
             device,
@@ -362,7 +370,8 @@ fn assets() -> Vec<(&'static str, Command)> {
         holders: BTreeSet::from([Holder(1), Holder(3)]),
     };
     let grant = |grant_epoch| {
-        let (conversation, by) = (direct(), user("alice"));
+        let conversation = direct();
+        let by = user("alice");
         AssetCommand::Grant { conversation, by, grant_epoch: GrantEpoch(grant_epoch) }
     };
     let created_before = Timestamp(1_600_000_000_000);

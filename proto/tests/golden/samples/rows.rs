@@ -53,7 +53,8 @@ pub(super) fn samples() -> Vec<Sample> {
         usage: chat::Usage::default(),
     };
     let changes = ChangeNumber(0);
-    let (delivered, read) = (Seq(300), Seq(200));
+    let delivered = Seq(300);
+    let read = Seq(200);
     let cursor = Cursor {
         user: user("bob"),
         delivered,

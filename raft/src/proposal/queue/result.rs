@@ -53,7 +53,8 @@ impl EntryResult {
             Self::EngineStopped => ProposeError::Unknown,
         };
         let mut outcomes = outcomes.into_iter();
-        let (mut applied, mut remaining) = (0, replies.into_iter());
+        let mut applied = 0;
+        let mut remaining = replies.into_iter();
         for reply in remaining.by_ref().take(outcomes.len()) {
             applied += 1;
             let outcome =

@@ -36,7 +36,8 @@ fn new_queue_with(
 ) -> (Arc<ProposalQueue>, ProposedEntries, FatalLatch) {
     let mut config = Config::new(NodeId(1));
     adjust(&mut config);
-    let (fatal_latch, proposed) = (FatalLatch::new(), ProposedEntries::default());
+    let fatal_latch = FatalLatch::new();
+    let proposed = ProposedEntries::default();
     let uses_reserve = |command: &[u8]| command.starts_with(b"free");
     let queue =
         ProposalQueue::new(&config, Arc::new(FixedClock), fatal_latch.clone(), uses_reserve);
@@ -141,7 +142,8 @@ fn new_leader_proposes_only_after_its_blank_entry_is_applied() {
 #[test]
 fn stepping_down_rejects_queued_commands_but_not_those_in_flight() {
     let (queue, proposed) = leader_queue(|_| ());
-    let (in_flight, queued) = (submit(&queue, "flying"), submit(&queue, "waiting"));
+    let in_flight = submit(&queue, "flying");
+    let queued = submit(&queue, "waiting");
     let leader = Some(NodeId(2));
     queue.set_role(ReplicaRole::Follower { leader });
     let not_leader = Err(ProposeError::NotLeader { leader });
@@ -185,7 +187,8 @@ fn only_rejection_before_append_is_definite() {
 #[test]
 fn engine_stop_fails_in_flight_as_unknown_and_queued_as_stopped() {
     let (queue, proposed) = leader_queue(|_| ());
-    let (in_flight, queued) = (submit(&queue, "flying"), submit(&queue, "waiting"));
+    let in_flight = submit(&queue, "flying");
+    let queued = submit(&queue, "waiting");
     proposed.lock().clear();
     assert_eq!(now_or_never(in_flight), Some(Err(ProposeError::Unknown)));
     assert_eq!(now_or_never(queued), Some(Err(ProposeError::Stopped)));
@@ -195,7 +198,8 @@ fn engine_stop_fails_in_flight_as_unknown_and_queued_as_stopped() {
 #[test]
 fn overdue_entry_is_abandoned_but_not_overtaken() {
     let (queue, proposed) = leader_queue(|config| config.commit_timeout = Duration::from_secs(2));
-    let (in_flight, queued) = (submit(&queue, "flying"), submit(&queue, "waiting"));
+    let in_flight = submit(&queue, "flying");
+    let queued = submit(&queue, "waiting");
     queue.tick(Instant::now());
     assert_eq!(proposed.lock().len(), 1, "the entry is not overdue yet");
     queue.tick(Instant::now() + Duration::from_secs(3));
@@ -232,7 +236,8 @@ async fn old_backlog_is_rejected_but_commands_behind_a_slow_entry_are_not() {
 #[test]
 fn quorum_loss_rejects_new_and_queued_commands() {
     let (queue, proposed) = leader_queue(|_| ());
-    let (in_flight, queued) = (submit(&queue, "flying"), submit(&queue, "waiting"));
+    let in_flight = submit(&queue, "flying");
+    let queued = submit(&queue, "waiting");
     queue.set_quorum(false);
     assert_eq!(now_or_never(queued), Some(Err(ProposeError::Unavailable)));
     assert_eq!(queue.submit("late".into()).err(), Some(ProposeError::Unavailable));

@@ -197,7 +197,8 @@ impl Network for Endpoint {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>> {
-        let (local, network) = (self.local, self.network.clone());
+        let local = self.local;
+        let network = self.network.clone();
         let (raft, delay) = network.with_state(|state| {
             state.calls += 1;
             (state.rafts.get(&to).cloned(), state.delay)
@@ -248,14 +249,16 @@ impl Network for Endpoint {
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, FatalError>>,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>> {
-        let (local, network) = (self.local, self.network.clone());
+        let local = self.local;
+        let network = self.network.clone();
         let raft = network.with_state(|state| state.rafts.get(&to).cloned());
         async move {
             let raft = raft.ok_or(NetworkError::Unreachable)?;
             if network.is_cut(local, to) {
                 return Err(NetworkError::ConnectionLost);
             }
-            let (broken, shared_network) = (Arc::new(AtomicBool::new(false)), network.clone());
+            let broken = Arc::new(AtomicBool::new(false));
+            let shared_network = network.clone();
             let breaks = broken.clone();
             let group = SnapshotHeader::decode(header.clone()).expect("a valid header").group;
             let chunk_delay = network.with_state(|state| state.chunk_delay);

@@ -143,7 +143,8 @@ impl Cluster {
 
     fn add_node(&mut self, id: NodeId, start_mode: StartMode) {
         let disk = MemoryDisk::new(ExecutionMode::Inline);
-        let (tables, latency) = (BTreeMap::new(), FsyncLatency::new());
+        let tables = BTreeMap::new();
+        let latency = FsyncLatency::new();
         let node = TestNode { disk, latency, tables, raft: None, journal: None, start_mode };
         self.nodes.insert(id, node);
     }

@@ -178,7 +178,8 @@ struct ListRows {
 
 impl RowReader for ListRows {
     fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<(Bytes, Bytes)>>, FatalError> {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while self.next < self.list.len() && bytes < bytes_max {
             let value = self.list[self.next].clone();
             bytes += value.len() + 8;

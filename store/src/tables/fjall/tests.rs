@@ -45,7 +45,8 @@ fn row_is_written_to_one_file_only() {
 #[test]
 fn last_change_of_a_key_in_an_unsorted_batch_wins() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (tables, mut batch) = (open(dir.path()), Batch::new());
+    let tables = open(dir.path());
+    let mut batch = Batch::new();
     batch.put("b", "1");
     batch.put("a", "1");
     batch.put("b", "2");

@@ -91,7 +91,8 @@ async fn start_postgres(servers: &mut Servers) -> Result<()> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").context("install postgresql")?;
     let newest: Option<PathBuf> = versions.flatten().map(|version| version.path()).max();
     let programs = newest.context("install postgresql")?.join("bin");
-    let (data, port) = (servers.path("postgres"), port(0, 1).to_string());
+    let data = servers.path("postgres");
+    let port = port(0, 1).to_string();
     std::fs::create_dir(&data)?;
     let owner = rustix::process::geteuid().is_root().then_some(NOBODY);
     chown(&data, owner, owner)?;
@@ -162,7 +163,9 @@ impl Connection {
     }
 
     async fn read(&mut self) -> Result<Element> {
-        let (mut buffer, mut open, mut body) = (Vec::new(), Vec::<String>::new(), None);
+        let mut buffer = Vec::new();
+        let mut open = Vec::<String>::new();
+        let mut body = None;
         loop {
             buffer.clear();
             let closed = match self.xml.read_event_into_async(&mut buffer).await? {
@@ -210,8 +213,8 @@ impl System for Ejabberd {
     type Sender = EjabberdSender;
 
     async fn open(&self, conversation: Conversation) -> Result<EjabberdSender> {
-        let (mut connection, to) =
-            (self.sign_in(conversation.sender).await?, address(conversation));
+        let mut connection = self.sign_in(conversation.sender).await?;
+        let to = address(conversation);
         if conversation.is_group() {
             connection.join(&to, conversation.sender).await?;
         }

@@ -18,7 +18,9 @@ impl Etcd {
     pub async fn start(servers: &mut Servers) -> Result<Self> {
         let cluster = [0, 1, 2].map(|node| format!("n{node}={}", url(node, 1))).join(",");
         for node in 0..3 {
-            let (name, clients, peers) = (format!("n{node}"), url(node, 0), url(node, 1));
+            let name = format!("n{node}");
+            let clients = url(node, 0);
+            let peers = url(node, 1);
             let mut etcd = Command::new("etcd");
             etcd.args(["--name", &name, "--data-dir", &name, "--initial-cluster", &cluster]);
             etcd.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);

@@ -107,7 +107,9 @@ impl Sender for NatsSender {
         self.sent += 1;
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Msg-Id", format!("{}.{}", self.subject, self.sent));
-        let (subject, inbox, text) = (self.subject.clone(), self.inbox.clone(), text.to_owned());
+        let subject = self.subject.clone();
+        let inbox = self.inbox.clone();
+        let text = text.to_owned();
         self.client.publish_with_reply_and_headers(subject, inbox, headers, text.into()).await?;
         let response = self.responses.next().await.context("disconnected")?;
         parse(&response.payload)?["seq"].as_u64().context("no sequence number")
@@ -117,7 +119,8 @@ impl Sender for NatsSender {
     async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
         let get =
             json!({ "seq": position + 1, "next_by_subj": self.subject, "batch": PAGE_MESSAGES });
-        let (subject, inbox) = ("$JS.API.DIRECT.GET.chat", self.inbox.clone());
+        let subject = "$JS.API.DIRECT.GET.chat";
+        let inbox = self.inbox.clone();
         self.client.publish_with_reply(subject, inbox, get.to_string().into()).await?;
         let mut texts = Vec::new();
         loop {

@@ -181,7 +181,8 @@ fn message_id(position: u64) -> String {
 impl Sender for SynodSender {
     async fn send(&mut self, text: &str) -> Result<u64> {
         self.sent += 1;
-        let (id, (field, to)) = (message_id(self.sent), &self.to);
+        let id = message_id(self.sent);
+        let (field, to) = &self.to;
         let item = format!(r#""{field}":"{to}","messageId":"{id}","messageText":"{text}""#);
         self.socket.send(Message::text(format!(r#"{{"payload":[{{{item}}}]}}"#))).await?;
         let is_response = |item: &Item| item.message_id.as_ref() == Some(&id);

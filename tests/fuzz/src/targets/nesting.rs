@@ -21,7 +21,8 @@ fn layers(recipe: &[u8]) -> impl Iterator<Item = u8> {
 
 /// Nests arrays, objects, and JSON inside the strings of keys that `serde_json` reserves.
 pub(super) fn json(recipe: &[u8]) {
-    let (mut text, mut depth) = ("1".to_owned(), 0);
+    let mut text = "1".to_owned();
+    let mut depth = 0;
     for kind in layers(recipe) {
         let quote = |key: &str| {
             let escaped = text.replace('\\', "\\u005c").replace('"', "\\u0022");

@@ -113,7 +113,8 @@ async fn stored_delivered_seq(client: &Client, device: &DeviceConfig) -> Result<
 fn show(file: &str) -> Result<(), BoxError> {
     let device = DeviceConfig::load(file)?;
     let mut store = SqliteStore::open(&device.store)?;
-    let (user, id) = (device.credentials.user.clone(), device.credentials.device);
+    let user = device.credentials.user.clone();
+    let id = device.credentials.device;
     store.load(&StoreOwner { user, device: id })?;
     let page = store.history(device.conversation(), None, SHOW_MESSAGES_MAX)?;
     for message in page.messages {

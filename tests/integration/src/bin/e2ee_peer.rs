@@ -224,12 +224,14 @@ async fn timeline(client: &Client, to: Recipient) -> Result<Vec<Value>, BoxError
 }
 
 fn timeline_item(message: Message) -> Option<Value> {
-    let (status, added) = (EncryptionStatus::of(&message), NewDevice::announced_by(&message));
+    let status = EncryptionStatus::of(&message);
+    let added = NewDevice::announced_by(&message);
     if matches!(status, EncryptionStatus::Handshake | EncryptionStatus::Relation) {
         let announcement = json!({ "seq": message.seq, "newDevices": devices_json(&added) });
         return (!added.is_empty()).then_some(announcement);
     }
-    let (body, state) = (message.body.unwrap_or_default(), message.state.unwrap_or_default());
+    let body = message.body.unwrap_or_default();
+    let state = message.state.unwrap_or_default();
     let reactions: BTreeMap<String, String> =
         state.reactions.into_iter().map(|reaction| (reaction.user, reaction.text)).collect();
     Some(json!({

@@ -164,7 +164,8 @@ impl AccessRule {
         if let Some(refusal) = caller.authentication_failure() {
             return refusal;
         }
-        let (owner, member) = (caller.is_owner(), caller.is_member());
+        let owner = caller.is_owner();
+        let member = caller.is_member();
         let refused_unless = |allowed: bool, code: &str| match allowed {
             true => Verdict::Allowed,
             false => Verdict::refused(code),

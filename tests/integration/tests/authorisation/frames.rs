@@ -114,8 +114,8 @@ fn all_cases(world: &World, id_prefix: &str) -> Vec<FrameCase> {
             plaintext_body(),
         ),
     ] {
-        let (to, message_id) =
-            (Some(id_bytes(world.encrypted_group)), format!("{id_prefix}-{}", cases.len()));
+        let to = Some(id_bytes(world.encrypted_group));
+        let message_id = format!("{id_prefix}-{}", cases.len());
         let to = to.map(send::To::Conversation);
         let send =
             frames::Send { tag: 1, to, order: 0, predecessor: None, message_id, body: Some(body) };
@@ -153,7 +153,8 @@ fn change_cases(group: ConversationId, direct: ConversationId, id_prefix: &str) 
     .into_iter()
     .enumerate()
     {
-        let (label, change_id) = (format!("{op:?} in {target}"), format!("{id_prefix}-c{n}"));
+        let label = format!("{op:?} in {target}");
+        let change_id = format!("{id_prefix}-c{n}");
         let conversation = id_bytes(target);
         let change =
             frames::ChangeMessage { tag: 1, conversation, seq: 1, change_id, op: Some(op) };

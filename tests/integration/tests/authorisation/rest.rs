@@ -987,9 +987,10 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     let covered: BTreeSet<_> = cases.iter().map(|case| (case.method, case.route)).collect();
     assert_eq!(calls, covered, "the cases cover exactly the user routes");
     let push_ids = [register_webhook(world, "one").await, register_webhook(world, "other").await];
-    let (assets, spare_sessions) = (upload_assets(world).await, create_spare_sessions(world).await);
-    let (deletable_message, encrypted_group) =
-        (send_deletable_message(world).await, world.encrypted_group.to_string());
+    let assets = upload_assets(world).await;
+    let spare_sessions = create_spare_sessions(world).await;
+    let deletable_message = send_deletable_message(world).await;
+    let encrypted_group = world.encrypted_group.to_string();
     let invitations = create_invitations(world).await;
     let fixtures = RestFixtures {
         message_ids: world.message_ids.clone(),
@@ -1149,7 +1150,8 @@ async fn check_case(
 
 /// Returns whether `response` contains no secret that `caller` must not see.
 pub(crate) fn leaks_no_secret(caller: CallerKind, response: &[u8]) -> bool {
-    let (owner, member) = (caller.is_owner(), caller.is_member());
+    let owner = caller.is_owner();
+    let member = caller.is_member();
     // Use the standard library's fast search: documents are long, and a slow one would make other
     // requests of this task time out.
     let response = String::from_utf8_lossy(response);

@@ -230,7 +230,8 @@ impl World {
     ) -> (u16, Value) {
         let read =
             |name: &str| std::fs::read(self.cluster.node_dir(node).join(name)).expect("a file");
-        let (certificate, key) = (read("peer.pem"), read("peer.key"));
+        let certificate = read("peer.pem");
+        let key = read("peer.key");
         let identity = Some((certificate.as_slice(), key.as_slice()));
         let address = self.cluster.client_address(node);
         let client = tls::https_client(&self.cluster.ca_pem(), "http/1.1", identity);

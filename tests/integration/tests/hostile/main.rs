@@ -90,7 +90,8 @@ async fn large_files_are_streamed_without_blocking_others() {
 /// stops the node.
 async fn check_and_stop(name: &str, node: NodeProcess, honest: HonestClients, before: u64) {
     let stats = honest.finish(&node).await;
-    let (after, peak) = (node.memory_mib(), node.peak_mib());
+    let after = node.memory_mib();
+    let peak = node.peak_mib();
     println!("{name}: {stats}; node memory {before} MiB before, {after} after, {peak} at peak");
     assert!(after <= before + GROWTH_MIB_MAX, "the node grew from {before} to {after} MiB");
     assert!(peak <= PEAK_MIB_MAX, "peak memory was {peak} MiB");

@@ -179,10 +179,8 @@ pub(crate) async fn constant_migration(node: &NodeProcess) {
         }
     };
     with_timeout(sending).await;
-    let (sent, received) = (
-        proxy.spoofed_sent.load(Ordering::Relaxed),
-        proxy.spoofed_received.load(Ordering::Relaxed),
-    );
+    let sent = proxy.spoofed_sent.load(Ordering::Relaxed);
+    let received = proxy.spoofed_received.load(Ordering::Relaxed);
     assert!(sent > 0, "packets were replayed from the spoofed address");
     assert!(
         received <= AMPLIFICATION_MAX * sent,

@@ -37,7 +37,8 @@ impl Tab {
                 break deliver.messages.pop().expect("a message");
             }
         };
-        let (conversation, seq) = (message.conversation, message.seq);
+        let conversation = message.conversation;
+        let seq = message.seq;
         let confirm = frames::Confirm { tag: 1, conversation, seq, ..Default::default() };
         self.write(ClientFrame::Confirm(confirm)).await;
         loop {
@@ -61,8 +62,8 @@ async fn only_messages_received_in_the_background_are_pushed() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "hidden-anna").await;
-    let (ben, cara) =
-        (cluster.create_user(2, "hidden-ben").await, cluster.create_user(3, "hidden-cara").await);
+    let ben = cluster.create_user(2, "hidden-ben").await;
+    let cara = cluster.create_user(3, "hidden-cara").await;
     register_webhook(&ben, &server, "/ben").await;
     let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let conn = transport::dial::quic(&tls, cluster.client_address(2)).await;

@@ -102,8 +102,8 @@ async fn application_key(user: &ExternalClient) -> String {
 async fn web_push_is_encrypted_for_the_browser_and_signed_with_vapid() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "brw-anna").await, cluster.create_user(2, "brw-ben").await);
+    let anna = cluster.create_user(1, "brw-anna").await;
+    let ben = cluster.create_user(2, "brw-ben").await;
     let key = application_key(&ben).await;
     assert_eq!(application_key(&anna).await, key, "one key for the cluster");
     let browser = MockBrowser::new();
@@ -131,8 +131,8 @@ async fn web_push_is_encrypted_for_the_browser_and_signed_with_vapid() {
 async fn subscription_is_removed_on_logout_or_a_404_from_the_service() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "webend-anna").await, cluster.create_user(2, "webend-ben").await);
+    let anna = cluster.create_user(1, "webend-anna").await;
+    let ben = cluster.create_user(2, "webend-ben").await;
     let laptop = ben.new_device("laptop").await;
     let first_subscription = MockBrowser::new().subscription(&server, "/here");
     let laptop_subscription = MockBrowser::new().subscription(&server, "/there");

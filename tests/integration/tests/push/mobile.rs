@@ -39,7 +39,8 @@ impl ParsedJwt {
         let (header, claims) = signed.split_once('.').expect("three parts");
         let decode = |part: &str| BASE64.decode(part).expect("base64url");
         let json = |part: &str| serde_json::from_slice(&decode(part)).expect("JSON");
-        let (signature, signed) = (decode(signature), signed.as_bytes().to_vec());
+        let signature = decode(signature);
+        let signed = signed.as_bytes().to_vec();
         Self { header: json(header), claims: json(claims), signed, signature }
     }
 }
@@ -62,8 +63,9 @@ impl MockApns {
         let script_rx = Arc::new(tokio::sync::Mutex::new(script_rx));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, request_tx, script_rx) =
-                    (acceptor.clone(), request_tx.clone(), Arc::clone(&script_rx));
+                let acceptor = acceptor.clone();
+                let request_tx = request_tx.clone();
+                let script_rx = Arc::clone(&script_rx);
                 tokio::spawn(async move {
                     let _ = serve_connection(acceptor, stream, request_tx, script_rx).await;
                 });
@@ -89,7 +91,8 @@ async fn serve_connection(
     let stream = acceptor.accept(stream).await.ok()?;
     let mut connection = h2::server::handshake(stream).await.ok()?;
     while let Some(Ok((request, mut respond))) = connection.accept().await {
-        let (request_tx, script) = (request_tx.clone(), Arc::clone(&script));
+        let request_tx = request_tx.clone();
+        let script = Arc::clone(&script);
         tokio::spawn(async move {
             let (head, mut stream) = request.into_parts();
             let mut body = Vec::new();

@@ -90,8 +90,8 @@ fn is_signed(request: &RecordedRequest, secret: &str) -> bool {
 async fn offline_user_gets_one_signed_notification_without_content() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "sign-anna").await, cluster.create_user(2, "sign-ben").await);
+    let anna = cluster.create_user(1, "sign-anna").await;
+    let ben = cluster.create_user(2, "sign-ben").await;
     let created = register_webhook(&ben, &server, "/once").await;
     let mut chat = anna.open_chat().await;
     let ack = chat.send_text_ok("sign-ben", "m1", PRIVATE_TEXT).await;
@@ -127,8 +127,8 @@ async fn online_user_is_not_notified_until_they_disconnect() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "there-anna").await;
-    let (ben, cara) =
-        (cluster.create_user(2, "there-ben").await, cluster.create_user(3, "there-cara").await);
+    let ben = cluster.create_user(2, "there-ben").await;
+    let cara = cluster.create_user(3, "there-cara").await;
     register_webhook(&ben, &server, "/ben").await;
     register_webhook(&cara, &server, "/cara").await;
     let mut ben_chat = ben.open_chat().await;
@@ -151,8 +151,8 @@ async fn online_user_is_not_notified_until_they_disconnect() {
 async fn delivered_and_own_messages_cause_no_notification() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "reached-anna").await, cluster.create_user(2, "reached-ben").await);
+    let anna = cluster.create_user(1, "reached-anna").await;
+    let ben = cluster.create_user(2, "reached-ben").await;
     register_webhook(&ben, &server, "/").await;
     let mut chat = anna.open_chat().await;
     let mut ben_chat = ben.open_chat().await;
@@ -172,8 +172,8 @@ async fn delivered_and_own_messages_cause_no_notification() {
 async fn notifications_for_a_burst_of_messages_are_coalesced() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "heap-anna").await, cluster.create_user(2, "heap-ben").await);
+    let anna = cluster.create_user(1, "heap-anna").await;
+    let ben = cluster.create_user(2, "heap-ben").await;
     register_webhook(&ben, &server, "/").await;
     let mut chat = anna.open_chat().await;
     let messages: Vec<Value> =
@@ -195,8 +195,8 @@ async fn notifications_for_a_burst_of_messages_are_coalesced() {
 async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "dead-anna").await, cluster.create_user(2, "dead-ben").await);
+    let anna = cluster.create_user(1, "dead-anna").await;
+    let ben = cluster.create_user(2, "dead-ben").await;
     let id = register_webhook(&ben, &server, "/").await["id"].as_str().expect("an id").to_owned();
     server.set_default_reply(MockReply::Status(503)).await;
     let mut chat = anna.open_chat().await;
@@ -243,8 +243,8 @@ async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
 async fn operator_can_discard_a_dead_letter_through_another_node() {
     let cluster = SharedCluster::acquire().await;
     let server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "fgt-anna").await, cluster.create_user(2, "fgt-ben").await);
+    let anna = cluster.create_user(1, "fgt-anna").await;
+    let ben = cluster.create_user(2, "fgt-ben").await;
     let id = register_webhook(&ben, &server, "/").await["id"].as_str().expect("an id").to_owned();
     server.set_default_reply(MockReply::Status(503)).await;
     anna.open_chat().await.send_text_ok("fgt-ben", "m1", PRIVATE_TEXT).await;
@@ -267,8 +267,8 @@ async fn operator_can_discard_a_dead_letter_through_another_node() {
 async fn failed_notification_is_retried_unchanged() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "again-anna").await, cluster.create_user(2, "again-ben").await);
+    let anna = cluster.create_user(1, "again-anna").await;
+    let ben = cluster.create_user(2, "again-ben").await;
     register_webhook(&ben, &server, "/").await;
     server.queue_replies(&[MockReply::Status(500), MockReply::Status(404)]).await;
     let mut chat = anna.open_chat().await;
@@ -289,8 +289,8 @@ async fn failed_notification_is_retried_unchanged() {
 async fn replay_resends_notifications_from_a_given_number() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "replay-anna").await, cluster.create_user(2, "replay-ben").await);
+    let anna = cluster.create_user(1, "replay-anna").await;
+    let ben = cluster.create_user(2, "replay-ben").await;
     let id = register_webhook(&ben, &server, "/").await["id"].as_str().expect("an id").to_owned();
     let mut chat = anna.open_chat().await;
     let mut originals = Vec::new();
@@ -330,8 +330,8 @@ async fn replay_resends_notifications_from_a_given_number() {
 async fn webhook_that_responds_with_410_is_removed() {
     let cluster = SharedCluster::acquire().await;
     let mut server = MockServer::start().await;
-    let (anna, ben) =
-        (cluster.create_user(1, "gone-anna").await, cluster.create_user(2, "gone-ben").await);
+    let anna = cluster.create_user(1, "gone-anna").await;
+    let ben = cluster.create_user(2, "gone-ben").await;
     register_webhook(&ben, &server, "/").await;
     server.queue_replies(&[MockReply::Status(410)]).await;
     let mut chat = anna.open_chat().await;
@@ -344,10 +344,8 @@ async fn webhook_that_responds_with_410_is_removed() {
 async fn registrations_are_private_limited_and_validated() {
     let cluster = SharedCluster::acquire().await;
     let server = MockServer::start().await;
-    let (anna, ben) = (
-        cluster.create_user(1, "own-push-anna").await,
-        cluster.create_user(2, "own-push-ben").await,
-    );
+    let anna = cluster.create_user(1, "own-push-anna").await;
+    let ben = cluster.create_user(2, "own-push-ben").await;
     let id = register_webhook(&ben, &server, "/0").await["id"].as_str().expect("an id").to_owned();
     let registration_path = format!("/v1/push/{id}");
     for path in [registration_path.as_str(), "/v1/push/0000000000000000", "/v1/push/nothing"] {

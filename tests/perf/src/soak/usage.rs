@@ -110,15 +110,16 @@ pub(super) fn to_svg(samples: &[Sample]) -> String {
     let minutes = samples.last().map_or(1.0, |sample| sample.minute.round());
     let mut parts = Vec::new();
     for (resource, (title, _)) in RESOURCES.into_iter().enumerate() {
-        let (left, top) =
-            (45.0 + 350.0 * (resource % 2) as f64, 50.0 + 180.0 * (resource / 2) as f64);
+        let left = 45.0 + 350.0 * (resource % 2) as f64;
+        let top = 50.0 + 180.0 * (resource / 2) as f64;
         let values = samples.iter().flat_map(|it| it.nodes.iter().flatten().map(|it| it[resource]));
         let highest = (values.fold(1.0, f64::max) / 20.0).ceil() * 20.0;
         let x_of = |minute: f64| left + 280.0 * minute / minutes;
         let y_of = |value: f64| top + 120.0 * (1.0 - value / highest);
         parts.push(label(left, top - 10.0, "start", GREY, title));
         for share in [0.0, 0.5, 1.0] {
-            let (y, minute) = (y_of(highest * share), minutes * share);
+            let y = y_of(highest * share);
+            let minute = minutes * share;
             parts.push(format!(r#"<path d="M{left} {y}h280" stroke="{GREY}" opacity="0.4"/>"#));
             parts.push(label(left - 6.0, y + 4.0, "end", GREY, &(highest * share).to_string()));
             parts.push(label(x_of(minute), top + 136.0, "middle", GREY, &format!("{minute} min")));

@@ -55,7 +55,8 @@ impl Users {
         let key = key.ok_or("no API key was printed")?;
         let config = Config::new(cluster.cluster.addresses(), std::fs::read(&cluster.cluster.ca)?);
         let shared = Arc::new(Shared { config, plain, counts: Mutex::default() });
-        let (mut sessions, mut tasks) = (Vec::new(), Vec::new());
+        let mut sessions = Vec::new();
+        let mut tasks = Vec::new();
         for user in (0..USERS).map(user_id) {
             shared.call(0, &format!("PUT /v1/admin/users/{user}"), &key, b"{}")?;
             let session =
@@ -77,7 +78,8 @@ impl Users {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         for (number, session) in sessions.into_iter().enumerate() {
-            let (shared, rng) = (Arc::clone(&shared), ChaCha8Rng::seed_from_u64(number as u64));
+            let shared = Arc::clone(&shared);
+            let rng = ChaCha8Rng::seed_from_u64(number as u64);
             tasks.push(runtime.spawn(User { number, shared, rng }.run(session)));
         }
         Ok(Users { runtime, tasks, shared })
@@ -117,7 +119,8 @@ impl Shared {
         token: &str,
         body: &[u8],
     ) -> Result<Vec<u8>, String> {
-        let (authorization, mut error) = (format!("Bearer {token}"), String::new());
+        let authorization = format!("Bearer {token}");
+        let mut error = String::new();
         for &address in self.plain.iter().cycle().skip(node).take(self.plain.len()) {
             error = match http::call(address, request, &[("authorization", &authorization)], body) {
                 Ok((..300, body)) => return Ok(body),
@@ -214,7 +217,8 @@ impl User {
     async fn share_file(&mut self, client: &Client) -> Option<String> {
         let bytes: Vec<u8> =
             (0..FILE_BYTES / 8).flat_map(|_| self.rng.random::<u64>().to_le_bytes()).collect();
-        let (shared, node) = (Arc::clone(&self.shared), self.number);
+        let shared = Arc::clone(&self.shared);
+        let node = self.number;
         let token = client.credentials().access_token;
         let transfer = tokio::task::spawn_blocking(move || {
             let stored = shared.call(node, "POST /asset", &token, &bytes)?;

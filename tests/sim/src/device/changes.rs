@@ -98,7 +98,8 @@ impl Device {
         }
         let tag = self.next_tag();
         let Some(op) = &mut self.message_ops.in_flight else { return };
-        (op.tag, op.sent_at) = (Some(tag), ctx.now);
+        op.tag = Some(tag);
+        op.sent_at = ctx.now;
         let frame = frames::ChangeMessage {
             tag,
             conversation: bytes::Bytes::copy_from_slice(op.id.as_bytes()),
@@ -115,7 +116,9 @@ impl Device {
             return None;
         }
         let lane = used_lanes[self.rng.index(used_lanes.len())];
-        let (id, conv, own_seq) = (lane.id, lane.conv, lane.last_seq);
+        let id = lane.id;
+        let conv = lane.conv;
+        let own_seq = lane.last_seq;
         self.message_ops.created += 1;
         // Makes the content of every edit and of every non-empty reaction unique.
         let name = format!("{}-{}", self.index, self.message_ops.created);
@@ -134,7 +137,9 @@ impl Device {
         let value = OpValue::Change { conv, device: self.device_ref, hash, number: 0, error: None };
         let handle = ctx.run_log.invoke(ctx.now, self.node(), value);
         let change_id = format!("w-{name}");
-        let (outcome_unknown, tag, sent_at) = (false, None, 0);
+        let outcome_unknown = false;
+        let tag = None;
+        let sent_at = 0;
         Some(PendingMessageOp {
             id,
             conv,
@@ -193,7 +198,8 @@ impl Device {
                     .record_violation(ctx.now, "changes: a node delivered a malformed change");
                 continue;
             };
-            let (id, number) = (change.conversation, change.number.0);
+            let id = change.conversation;
+            let number = change.number.0;
             let last_number = self.message_ops.last_delivered.entry(id).or_default();
             if number <= *last_number {
                 let violation = format!(
@@ -205,7 +211,8 @@ impl Device {
             }
             *last_number = number;
             if let Some((_, _, hash)) = summarize_change(&change.by, &change.kind) {
-                let (conv, device_ref) = (ctx.run_log.conversation_ref(id), self.device_ref);
+                let conv = ctx.run_log.conversation_ref(id);
+                let device_ref = self.device_ref;
                 ctx.run_log.observe(
                     ctx.now,
                     self.node(),
@@ -214,7 +221,8 @@ impl Device {
             }
             self.observe_change(id, number);
             if self.rng.chance(CONFIRM_PER_MILLE) {
-                let (tag, conversation) = (self.next_tag(), frame.conversation.clone());
+                let tag = self.next_tag();
+                let conversation = frame.conversation.clone();
                 let frame = frames::ConfirmChanges { tag, conversation, change: number };
                 self.send_frame(ctx, ClientFrame::ConfirmChanges(frame));
             }

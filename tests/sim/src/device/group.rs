@@ -204,7 +204,8 @@ impl Device {
         error: Option<checkers::ErrorCodeRef>,
     ) -> OpValue {
         let members = (0..ctx.settings.users).map(|user| user_ref(user, ctx)).collect();
-        let (conv, all) = (group_ref(group, ctx), shows_full_history(group, ctx));
+        let conv = group_ref(group, ctx);
+        let all = shows_full_history(group, ctx);
         OpValue::Create {
             conv,
             by: self.device_ref,

@@ -119,7 +119,8 @@ impl Device {
             // count.
             return;
         }
-        let (conv, device_ref) = (ctx.run_log.conversation_ref(id), self.device_ref);
+        let conv = ctx.run_log.conversation_ref(id);
+        let device_ref = self.device_ref;
         let node = self.node();
         // A lagging node may report a lower status than another node did before. It is stale but
         // not false, so the device keeps the higher one and counts the regression.
@@ -144,7 +145,8 @@ impl Device {
             return;
         }
         let Some(pending) = self.pending_confirm.take() else { return };
-        let (now, request) = (ctx.now, pending.request);
+        let now = ctx.now;
+        let request = pending.request;
         if let Some(problem) = confirmed.problem {
             let definite = !problem.unknown;
             let kind = if definite { OpKind::Fail } else { OpKind::Info };
@@ -153,14 +155,15 @@ impl Device {
             if definite && !problem.retryable {
                 // A permanent refusal, for example after removal from the group: stop confirming.
                 let progress = self.progress.entry(request.id).or_default();
-                (progress.confirmed_delivered, progress.confirmed_read) =
-                    (progress.received, progress.received);
+                progress.confirmed_delivered = progress.received;
+                progress.confirmed_read = progress.received;
             }
             return;
         }
         ctx.run_log.complete(now, pending.handle, OpKind::Ok, self.confirm_op(&request, None));
         let node = self.node();
-        let (delivered, read) = (confirmed.delivered, confirmed.read);
+        let delivered = confirmed.delivered;
+        let read = confirmed.read;
         let op = OpValue::Cursor {
             conv: request.conv,
             device: self.device_ref,

@@ -87,13 +87,16 @@ impl PendingSend {
         node: usize,
         ctx: &mut DeviceContext<'_>,
     ) -> Self {
-        let (now, hash) = (ctx.now, message_hash(&id, &body));
+        let now = ctx.now;
+        let hash = message_hash(&id, &body);
         ctx.run_log.record_body(&id, &body);
         let handle =
             ctx.run_log.invoke(now, node, send_invocation((conv, device_ref), order, hash));
         let commit_handle = commit_invocation(&body, (conv, device_ref), hash)
             .map(|op| ctx.run_log.invoke(now, node, op));
-        let (tag, attempted, outcome_unknown) = (None, false, false);
+        let tag = None;
+        let attempted = false;
+        let outcome_unknown = false;
         Self {
             order,
             id,
@@ -123,7 +126,8 @@ impl PendingSend {
             let hash = message_hash(&self.id, &self.body);
             self.handle = run_log.invoke(now, node, send_invocation(refs, self.order, hash));
         }
-        (self.tag, self.sent_at) = (Some(tag), now);
+        self.tag = Some(tag);
+        self.sent_at = now;
     }
 
     fn complete(
@@ -133,7 +137,8 @@ impl PendingSend {
         now: Time,
         run_log: &mut RunLog,
     ) {
-        let (order, hash) = (self.order, message_hash(&self.id, &self.body));
+        let order = self.order;
+        let hash = message_hash(&self.id, &self.body);
         let (kind, seq, duplicate, code) = match outcome {
             SendOutcome::Stored(stored) => (OpKind::Ok, stored.seq, stored.duplicate, None),
             SendOutcome::Refused(code) => (OpKind::Fail, 0, false, Some(code)),
@@ -149,8 +154,8 @@ impl PendingSend {
         if let (Some(handle), Some(OpValue::KeyCommit { epoch, .. })) =
             (self.commit_handle, commit_invocation(&self.body, (conv, device_ref), hash))
         {
-            let (at_seq, stale) =
-                ((kind == OpKind::Ok).then_some(seq), code == Some("stale_epoch"));
+            let at_seq = (kind == OpKind::Ok).then_some(seq);
+            let stale = code == Some("stale_epoch");
             run_log.complete(
                 now,
                 handle,
@@ -225,7 +230,8 @@ impl Device {
         let index = self.rng.index(self.lanes.len());
         let number = self.message_counter;
         let bytes = self.rng.skewed(1, ctx.settings.text_bytes);
-        let (node, device_ref) = (self.node(), self.device_ref);
+        let node = self.node();
+        let device_ref = self.device_ref;
         let lane = &mut self.lanes[index];
         if !lane.is_open || lane.unacked.len() >= lane.window || ctx.now < lane.wait_until {
             return;
@@ -252,11 +258,14 @@ impl Device {
 
     /// Sends, in order, the queued messages within each window that have no attempt in flight.
     pub(super) fn flush_sends(&mut self, ctx: &mut DeviceContext<'_>) {
-        let (now, node, device_ref) = (ctx.now, self.node(), self.device_ref);
+        let now = ctx.now;
+        let node = self.node();
+        let device_ref = self.device_ref;
         let mut frames = Vec::new();
         let last_tag = &mut self.last_tag;
         for lane in self.lanes.iter_mut().filter(|lane| now >= lane.wait_until) {
-            let (conv, numbering) = (lane.conv, lane.numbering.as_ref());
+            let conv = lane.conv;
+            let numbering = lane.numbering.as_ref();
             let window = if numbering.is_none_or(Numbering::pipelines) { lane.window } else { 1 };
             let fenced = numbering.filter(|_| !self.overrides.omits_predecessors);
             for index in 0..window.min(lane.unacked.len()) {
@@ -335,7 +344,8 @@ impl Device {
         problem: &frames::Problem,
         ctx: &mut DeviceContext<'_>,
     ) {
-        let (now, device_ref) = (ctx.now, self.device_ref);
+        let now = ctx.now;
+        let device_ref = self.device_ref;
         let lane = &mut self.lanes[lane_index];
         let is_last = index + 1 == lane.unacked.len();
         let msg = &mut lane.unacked[index];
@@ -359,7 +369,8 @@ impl Device {
         let is_membership_refusal =
             matches!(problem.code.as_str(), "not_a_member" | "no_such_conversation");
         if !problem.retryable && (!is_membership_refusal || matches!(lane.to, Recipient::User(_))) {
-            let (order, code) = (msg.order, &problem.code);
+            let order = msg.order;
+            let code = &problem.code;
             ctx.run_log.record_violation(
                 now,
                 format!(
@@ -391,7 +402,8 @@ impl Device {
         problem: &frames::Problem,
         ctx: &mut DeviceContext<'_>,
     ) {
-        let (node, now) = (self.node(), ctx.now);
+        let node = self.node();
+        let now = ctx.now;
         let lane = &mut self.lanes[lane];
         let refs = (lane.conv, self.device_ref);
         let keys = lane.keys.as_mut().expect("only encrypted lanes get key refusals");

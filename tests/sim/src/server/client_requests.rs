@@ -68,7 +68,8 @@ impl NodeProcess {
             ClientRequest::Connect { device, conn, token, resume } => {
                 let (mut node_end, network_end) = memory_connection();
                 let bearer = Some(token).filter(|token| !token.is_empty());
-                (node_end.bearer, node_end.resume_token) = (bearer, resume);
+                node_end.bearer = bearer;
+                node_end.resume_token = resume;
                 let (frame_tx, frames) = mpsc::unbounded_channel();
                 self.connections.insert(conn, frame_tx);
                 self.runtime.spawn(front.serve(node_end));

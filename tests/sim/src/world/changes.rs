@@ -29,7 +29,8 @@ impl FinalChanges {
             let Some((seq, kind, hash)) = summarize_change(&change.by, &change.kind) else {
                 continue;
             };
-            let ((conv, replica), number) = (location, change.number.0);
+            let (conv, replica) = location;
+            let number = change.number.0;
             this.observations.push(OpValue::FinalChange { conv, replica, number, seq, kind, hash });
             if kind != checkers::ChangeKind::Reacted {
                 this.altered.insert(Seq(seq));
@@ -52,7 +53,8 @@ impl FinalChanges {
             &message.sender,
             &ChangeKind::Edited { seq, text, metadata: Default::default() },
         );
-        let ((conv, replica), hash) = (self.location, content.map_or(0, |(_, _, hash)| hash));
+        let (conv, replica) = self.location;
+        let hash = content.map_or(0, |(_, _, hash)| hash);
         self.observations.push(OpValue::FinalContent { conv, replica, seq: seq.0, hash });
     }
 }

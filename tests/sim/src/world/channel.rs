@@ -81,7 +81,8 @@ impl World {
         let mut participants = Vec::new();
         for behavior in BEHAVIORS {
             let probe = self.add_probe(&user_name(behavior), 0)?;
-            let (next_seq, removed_after) = (None, None);
+            let next_seq = None;
+            let removed_after = None;
             participants.push(Participant {
                 behavior,
                 probe,
@@ -95,7 +96,8 @@ impl World {
         let body =
             json!({"groupId": CHANNEL, "name": CHANNEL, "kind": "channel", "members": members});
         self.request_until_done(owner, ("POST", "/v1/groups"), &body.to_string())?;
-        let (path, body) = (member_path(Behavior::Admin), json!({"role": "admin"}));
+        let path = member_path(Behavior::Admin);
+        let body = json!({"role": "admin"});
         self.request_until_done(owner, ("PUT", path.as_str()), &body.to_string())?;
         self.channel = Some(ChannelWorkload {
             rng: SeededRng::new(self.settings.seed, "channel"),
@@ -113,7 +115,8 @@ impl World {
     /// Checks the frames that have arrived, and performs the actions that are due.
     pub(super) fn drive_channel(&mut self) {
         let Some(channel) = &mut self.channel else { return };
-        let (now, nodes) = (self.now, self.servers.len());
+        let now = self.now;
+        let nodes = self.servers.len();
         channel.check_frames(&mut self.probes, now, &mut self.run_log);
         channel.reconnect(&mut self.probes, now, nodes, self.workload_active);
         channel.finish_change(&self.probes, now);
@@ -195,7 +198,8 @@ impl ChannelWorkload {
             probes[by].request(node, "DELETE", &member_path(behavior), "");
         }
         self.was_removed ^= behavior == Behavior::Rejoins;
-        (self.change, self.next_change_at) = (Some((by, affected)), now + SILENCE_TIMEOUT);
+        self.change = Some((by, affected));
+        self.next_change_at = now + SILENCE_TIMEOUT;
     }
 
     fn finish_change(&mut self, probes: &[Probe], now: Time) {
@@ -205,7 +209,8 @@ impl ChannelWorkload {
         if (200..300).contains(&status) && participant.behavior != Behavior::Rejoins {
             participant.removed_after = Some(self.posts);
         }
-        (self.change, self.next_change_at) = (None, now + self.rng.between(200 * MS, 2 * SECOND));
+        self.change = None;
+        self.next_change_at = now + self.rng.between(200 * MS, 2 * SECOND);
     }
 
     /// Describes a connection that is not up to date, if there is one.
@@ -215,7 +220,9 @@ impl ChannelWorkload {
             Some(next) => next <= self.last_seq || it.removed_after.is_some(),
             None => it.behavior == Behavior::Stays,
         })?;
-        let (user, next, last) = (user_name(behind.behavior), behind.next_seq, self.last_seq);
+        let user = user_name(behind.behavior);
+        let next = behind.next_seq;
+        let last = self.last_seq;
         Some(format!("user {user} waits for seq {next:?}, and the last post has seq {last}"))
     }
 }
@@ -252,7 +259,8 @@ impl Participant {
     }
 
     fn check_post(&mut self, post: &frames::Message) -> Result<(), String> {
-        let (seq, number) = (post.seq, post.message_id.parse::<u64>().unwrap_or(0));
+        let seq = post.seq;
+        let number = post.message_id.parse::<u64>().unwrap_or(0);
         let expected = self.next_seq.replace(seq + 1);
         if self.removed_after.is_some_and(|removed_after| number > removed_after) {
             return Err(format!("read-after-removal: a removed member receives seq {seq}"));

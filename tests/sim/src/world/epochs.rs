@@ -50,7 +50,8 @@ impl EpochChecker {
     pub(super) fn check_message(&mut self, message: &Message) {
         let precedes_message = |removal: &mut (Seq, ChangeNumber)| removal.0 < message.seq;
         while let Some((_, removal)) = self.upcoming_removals.pop_front_if(precedes_message) {
-            (self.last_removal, self.oldest_safe_epoch) = (removal, self.epoch + 1);
+            self.last_removal = removal;
+            self.oldest_safe_epoch = self.epoch + 1;
         }
         let Some(sealed) = &message.body.encrypted else {
             // A deleted message no longer shows whether it was encrypted.
@@ -58,7 +59,8 @@ impl EpochChecker {
             return self.require(plaintext_allowed, message, "plaintext after the first handshake");
         };
         self.checked += 1;
-        let (epoch, current) = (sealed.epoch.0, self.epoch);
+        let epoch = sealed.epoch.0;
+        let current = self.epoch;
         match &sealed.content {
             MlsContent::Handshake(handshake) => {
                 let description = format!("a handshake made in epoch {epoch} ends epoch {current}");
@@ -68,7 +70,8 @@ impl EpochChecker {
                     handshake.change.0, self.last_removal.0
                 );
                 self.require(handshake.change >= self.last_removal, message, &description);
-                (self.epoch, self.last_handshake) = (current + 1, message.seq);
+                self.epoch = current + 1;
+                self.last_handshake = message.seq;
             }
             MlsContent::Message(_) => {
                 let description = format!("uses epoch {epoch}, whose keys a removed member has");
@@ -115,7 +118,8 @@ impl World {
         let row = self.servers[index].view().map(|view| view.encryption(id));
         match row {
             Some(Ok(row)) => {
-                let (reported, expected) = (row.map_or(0, |row| row.epoch.0), checker.epoch);
+                let reported = row.map_or(0, |row| row.epoch.0);
+                let expected = checker.epoch;
                 if reported != expected {
                     checker.violations.push(format!(
                         "{id}: the rows have epoch {reported}, but the log has {expected}"

@@ -31,7 +31,8 @@ pub(super) struct FeedClient {
 impl FeedClient {
     /// Gives up the request in flight, and sends the next one at `time`.
     pub(super) fn suspend_until(&mut self, time: Time) {
-        (self.in_flight, self.next_at) = (None, time);
+        self.in_flight = None;
+        self.next_at = time;
     }
 }
 
@@ -54,7 +55,8 @@ impl World {
         self.run_log.observe(self.now, node, OpValue::FeedPoll);
         self.feed.in_flight = self.servers[node].rest_get(&path, API_KEY).map(|slot| (node, slot));
         let delay = if self.feed.in_flight.is_some() { REQUEST_TIMEOUT } else { POLL_INTERVAL };
-        (self.feed.asked_at, self.feed.next_at) = (self.now, self.now + delay);
+        self.feed.asked_at = self.now;
+        self.feed.next_at = self.now + delay;
     }
 
     fn on_feed_response(&mut self, node: usize, status: u16, body: &[u8]) {
@@ -88,6 +90,7 @@ impl World {
         if !self.run_until(started + CATCH_UP_TIMEOUT, is_done) {
             self.run_log.record_violation(self.now, "feed: the consumer did not reach the end");
         }
-        (self.feed.in_flight, self.feed.next_at) = (None, Time::MAX);
+        self.feed.in_flight = None;
+        self.feed.next_at = Time::MAX;
     }
 }

@@ -54,8 +54,8 @@ impl World {
             self.query_all_nodes(users, |user| (0, format!("/v1/presence/{}", user_name(user))));
         for (node, user, body) in presences {
             let Some(online) = body["online"].as_bool() else { continue };
-            let (observer, user_ref) =
-                (self.devices[0].device_ref, self.run_log.recorder().user(&user_name(user)));
+            let observer = self.devices[0].device_ref;
+            let user_ref = self.run_log.recorder().user(&user_name(user));
             self.run_log.observe(
                 self.now,
                 node,

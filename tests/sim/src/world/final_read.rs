@@ -89,7 +89,8 @@ impl World {
         let cursors = view.cursors(id).unwrap_or_default();
         for (device, cursor) in cursors {
             let device_ref = self.run_log.device_ref(cursor.user.as_str(), device.0);
-            let (delivered, read) = (cursor.delivered.0, cursor.read.0);
+            let delivered = cursor.delivered.0;
+            let read = cursor.read.0;
             let op = OpValue::Cursor { conv, device: device_ref, delivered, read, is_final: true };
             self.run_log.observe_as(self.now, OBSERVER_ID_BASE + u32::from(replica), index, op);
         }
@@ -100,7 +101,8 @@ impl World {
         for message in messages {
             *chain = chain.extend(message);
             if *chain != message.chain {
-                let (seq, conversation) = (message.seq.0, message.conversation);
+                let seq = message.seq.0;
+                let conversation = message.conversation;
                 let violation = format!(
                     "chain: replica {} has a wrong chain value at seq {seq} of {conversation}",
                     index + 1
@@ -135,8 +137,8 @@ impl World {
             let digest = rows.iter().fold(0u64, |digest, (key, value)| {
                 digest.rotate_left(7) ^ hash(key).wrapping_mul(31).wrapping_add(hash(value))
             });
-            let (replica, shard) =
-                (u8::try_from(index + 1).expect("the node id fits in u8"), group.group);
+            let replica = u8::try_from(index + 1).expect("the node id fits in u8");
+            let shard = group.group;
             self.run_log.observe(
                 self.now,
                 index,

@@ -168,7 +168,8 @@ impl InvariantMonitor {
                 for (device, cursor) in cursors {
                     let conv = run_log.conversation_ref(*id);
                     let device_ref = run_log.device_ref(cursor.user.as_str(), device.0);
-                    let (delivered, read) = (cursor.delivered.0, cursor.read.0);
+                    let delivered = cursor.delivered.0;
+                    let read = cursor.read.0;
                     let op = OpValue::Cursor {
                         conv,
                         device: device_ref,

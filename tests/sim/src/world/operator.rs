@@ -122,7 +122,8 @@ fn choose_target(
     let mut to = config.target_voters(group).to_vec();
     let mut others: Vec<_> = config.nodes.keys().copied().filter(|id| !to.contains(id)).collect();
     let replaced = (*rng.pick(&[1_usize, 1, 1, 2, 3])).min(others.len());
-    let (first, count) = (rng.index(to.len()), to.len());
+    let first = rng.index(to.len());
+    let count = to.len();
     for step in 0..replaced {
         let chosen = rng.index(others.len());
         to[(first + step) % count] = others.swap_remove(chosen);

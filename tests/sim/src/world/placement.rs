@@ -52,7 +52,8 @@ impl<'a> NodeSample<'a> {
 
     fn take(server: &'a Server) -> Option<Self> {
         let view = server.view().filter(|_| server.state == ServerState::Up)?;
-        let (incarnation, stored) = (server.incarnation()?, view.stored_shards().ok()?);
+        let incarnation = server.incarnation()?;
+        let stored = view.stored_shards().ok()?;
         Some(Self { node: server.index, incarnation, view, groups: view.groups(), stored })
     }
 
@@ -200,7 +201,8 @@ impl World {
     /// Returns whether `group` is placed on `node`. The metadata group is on every node, and the
     /// group of an unfinished split is where its parent is.
     pub(super) fn is_placed_on(&self, group: u32, node: usize) -> bool {
-        let (config, group) = (self.cluster_config(), GroupId(group));
+        let config = self.cluster_config();
+        let group = GroupId(group);
         let group = config.pending_split_into(group).map_or(group, |(parent, _)| parent);
         group.is_meta() || config.replicas(group).contains(&node_id(node))
     }

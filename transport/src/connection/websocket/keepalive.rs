@@ -140,7 +140,8 @@ impl KeepAlive {
 /// Returns the last point of the shared grid that is at most `interval` after `since`.
 fn ping_time(since: Instant, interval: Duration) -> Instant {
     static GRID_START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let (latest, step_ns) = (since + interval, (interval / 10).as_nanos().max(1));
+    let latest = since + interval;
+    let step_ns = (interval / 10).as_nanos().max(1);
     latest - Duration::from_nanos_u128(latest.duration_since(*GRID_START).as_nanos() % step_ns)
 }
 

@@ -124,7 +124,8 @@ pub(super) struct SendQueue {
 impl SendQueue {
     /// Continues the numbering of a previous run.
     pub(super) fn restore_numbering(&mut self, next_order: Option<u64>, highest_order: u64) {
-        (self.next_order, self.highest_order) = (next_order, highest_order);
+        self.next_order = next_order;
+        self.highest_order = highest_order;
         self.persisted = (next_order, highest_order);
     }
 
@@ -150,7 +151,8 @@ impl SendQueue {
         conversation: ConversationId,
         records: &mut Vec<Record>,
     ) {
-        let (next, highest_order) = (self.next_order, self.highest_order);
+        let next = self.next_order;
+        let highest_order = self.highest_order;
         if self.persisted != (next, highest_order) {
             self.persisted = (next, highest_order);
             records.push(Record::OrderCounter { conversation, next, highest: highest_order });
@@ -233,7 +235,8 @@ impl SendQueue {
     /// Returns the fingerprint of the message that the one at `index` must directly follow.
     fn predecessor(&self, index: usize) -> Fingerprint {
         let Some(before) = index.checked_sub(1) else { return self.last_stored };
-        let (before, request) = (&self.sends[before].request, &self.sends[index].request);
+        let before = &self.sends[before].request;
+        let request = &self.sends[index].request;
         match (before.order, request.order) {
             // The messages in between were acknowledged first.
             (Some(before), Some(order)) if before.next() < order => self.last_stored,
@@ -255,7 +258,8 @@ impl SendQueue {
     /// Asserts that order numbers increase. Otherwise messages would be stored out of order.
     fn assert_orders_increase(&self, index: usize) {
         let Some(before) = index.checked_sub(1) else { return };
-        let (before, send) = (&self.sends[before], &self.sends[index]);
+        let before = &self.sends[before];
+        let send = &self.sends[index];
         if let (Some(before), Some(order)) = (before.request.order, send.request.order) {
             assert!(before < order, "order numbers must increase, but {before} precedes {order}");
         }
@@ -335,7 +339,8 @@ impl SendQueue {
 
     /// Marks all messages as ready to be written again.
     pub(super) fn requeue_in_flight(&mut self, now: Duration) {
-        let (generation, numbering_known) = (self.generation, self.next_order.is_some());
+        let generation = self.generation;
+        let numbering_known = self.next_order.is_some();
         for send in self.sends.iter_mut() {
             if std::mem::replace(&mut send.state, SendState::Ready) == SendState::InFlight {
                 send.lost_at = Some(now);
@@ -348,7 +353,8 @@ impl SendQueue {
 
     /// Removes a stored message. Its order number establishes the numbering.
     pub(super) fn on_stored(&mut self, ticket: Ticket, stored: &Stored) -> PendingSend {
-        let (send, order) = (self.remove(ticket), stored.order);
+        let send = self.remove(ticket);
+        let order = stored.order;
         if self.next_order.is_none() && send.request.order.is_none() && !stored.duplicate {
             // The cluster has just assigned this number, so it is the latest, even if a lost
             // history had a higher one.

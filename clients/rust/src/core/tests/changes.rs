@@ -128,7 +128,10 @@ fn watch_list_is_sent_on_every_connection() {
     let seen = frames::UserPresence { user: "bob".to_owned(), online: true, ..Default::default() };
     let presence = frames::Presence { users: vec![seen], ..Default::default() };
     harness.receive(conn, ServerFrame::Presence(presence));
-    let (user, online, last_seen, allowed) = (bob(), true, None, true);
+    let user = bob();
+    let online = true;
+    let last_seen = None;
+    let allowed = true;
     assert_eq!(harness.incoming(), [ClientEvent::Presence { user, online, last_seen, allowed }]);
     harness.disconnect(conn);
     let conn = harness.welcome();

@@ -49,6 +49,7 @@ impl FakeCluster {
 }
 
 fn stored_result(position: CommitInfo, duplicate: bool) -> sent::Result {
-    let (seq, order) = (position.seq.0, position.order.0);
+    let seq = position.seq.0;
+    let order = position.order.0;
     sent::Result::Stored(frames::Stored { seq, at_ms: 1, duplicate, order, contiguous: false })
 }

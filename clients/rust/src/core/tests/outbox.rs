@@ -311,7 +311,8 @@ fn assert_refusal_is_deferred(code: ProblemCode) {
     harness.take_sends(conn);
     // The first node may still forward the attempt to a leader. The next node refuses the retry.
     harness.disconnect(conn);
-    let (lost_at, next) = (harness.now, harness.welcome());
+    let lost_at = harness.now;
+    let next = harness.welcome();
     while harness.sent.is_empty() {
         for send in harness.take_sends(next) {
             harness.reply_problem(next, &send, code);

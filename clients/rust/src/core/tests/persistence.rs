@@ -201,7 +201,9 @@ impl<'a> Simulation<'a> {
                 if let ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable } =
                     item
                 {
-                    let (conversation, delivered, read) = (*conversation, *delivered, *read);
+                    let conversation = *conversation;
+                    let delivered = *delivered;
+                    let read = *read;
                     self.received_records.push(Record::DeliveryStatus {
                         conversation,
                         delivered,
@@ -245,7 +247,8 @@ impl<'a> Simulation<'a> {
         let now = self.harness.now;
         let state = self.store.load(&owner()).expect("the store belongs to this device");
         let mut harness = Harness::new(3);
-        (harness.now, harness.ticket) = (now, state.last_ticket);
+        harness.now = now;
+        harness.ticket = state.last_ticket;
         harness.core.restore(state);
         self.harness = harness;
         self.received_records.clear();
@@ -302,7 +305,8 @@ impl<'a> Simulation<'a> {
                 }
                 self.cluster.confirmed = self.cluster.confirmed.max(confirm.seq);
                 if self.active == Some(conn) {
-                    let (tag, delivered) = (confirm.tag, self.cluster.confirmed);
+                    let tag = confirm.tag;
+                    let delivered = self.cluster.confirmed;
                     let conversation = confirm.conversation;
                     let confirmed =
                         frames::Confirmed { tag, conversation, delivered, ..Default::default() };
@@ -414,7 +418,8 @@ impl<'a> Simulation<'a> {
             self.requests.iter_mut().filter(|(_, queue)| !queue.is_empty()).collect();
         let count = queues.len().max(1);
         let Some((from, queue)) = queues.into_iter().nth(at % count) else { return };
-        let ((run, conn), send) = (*from, queue.pop_front().expect("not empty"));
+        let (run, conn) = *from;
+        let send = queue.pop_front().expect("not empty");
         // Without a retry delay, only the client's own backoff applies.
         let problem = |code| {
             let problem = proto::Problem::from_code(code);

@@ -70,7 +70,8 @@ struct Simulation {
 
 impl Simulation {
     fn new(harness: Harness) -> Simulation {
-        let (cluster, requests) = (FakeCluster::default(), BTreeMap::new());
+        let cluster = FakeCluster::default();
+        let requests = BTreeMap::new();
         Simulation {
             harness,
             cluster,
@@ -114,7 +115,8 @@ impl Simulation {
             Step::Restart => {
                 self.harness.restart();
                 self.responses.clear();
-                (self.active, self.restarts) = (None, self.restarts + 1);
+                self.active = None;
+                self.restarts += 1;
             }
             Step::Welcome => {
                 let wanted = self.harness.dialled.front().map(|(id, _)| *id);
@@ -133,7 +135,8 @@ impl Simulation {
         let queues: Vec<_> = with_requests.collect();
         let count = queues.len().max(1);
         let Some((conn, queue)) = queues.into_iter().nth(conn % count) else { return };
-        let ((restarts, conn), send) = (*conn, queue.pop_front().expect("not empty"));
+        let (restarts, conn) = *conn;
+        let send = queue.pop_front().expect("not empty");
         let result = match behaviour {
             ServerBehaviour::Apply => self.cluster.apply(&send),
             ServerBehaviour::RefuseTransiently => problem(ProblemCode::Overloaded),

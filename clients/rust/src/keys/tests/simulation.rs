@@ -191,7 +191,8 @@ impl Simulation {
         assert!(self.members.remove(&user(name)), "the user must be a member");
         self.last_change += 1;
         if self.epoch > 0 {
-            (self.last_removal, self.oldest_epoch) = (self.last_change, self.epoch + 1);
+            self.last_removal = self.last_change;
+            self.oldest_epoch = self.epoch + 1;
         }
     }
 
@@ -257,7 +258,8 @@ impl Simulation {
     /// Sends the device's pending handshake, or else its next message. Returns false if it can send
     /// nothing.
     pub(super) fn send_next(&mut self, index: usize) -> bool {
-        let (id, now) = (self.id, self.now);
+        let id = self.id;
+        let now = self.now;
         let device = &mut self.devices[index];
         if device.handshake.is_none() {
             device.handshake =

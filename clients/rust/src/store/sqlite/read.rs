@@ -46,7 +46,8 @@ pub(super) fn stored_state(connection: &Connection) -> Result<StoredState, Store
         }
         last = Some((send.conversation, order));
     }
-    let (conversations, secrets) = (progress(connection)?, secrets(connection)?);
+    let conversations = progress(connection)?;
+    let secrets = secrets(connection)?;
     let nodes = nodes(connection)?;
     Ok(StoredState { last_ticket, resume_token, nodes, outbox, conversations, secrets })
 }
@@ -147,8 +148,8 @@ pub(super) fn chain_heads(connection: &Connection) -> Result<Vec<ChainHead>, Sto
                 AND chain IS NOT NULL ORDER BY seq DESC LIMIT 1)";
     query_rows(connection, sql, [], |row| {
         let chain: Vec<u8> = row.get(2).map_err(store_error)?;
-        let (conversation, seq) =
-            (decode_conversation_id(row, 0)?, Seq(row.get(1).map_err(store_error)?));
+        let conversation = decode_conversation_id(row, 0)?;
+        let seq = Seq(row.get(1).map_err(store_error)?);
         Ok(ChainHead { conversation, seq, chain: Bytes::from(chain) })
     })
 }

@@ -164,7 +164,8 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
             let sql = "UPDATE lane SET delivered = ?2, read = ?3, delivered_confirmed = ?4,
                        read_confirmed = ?5 WHERE conversation = ?1";
             let id = conversation.as_bytes();
-            let (to, from) = (local, confirmed);
+            let to = local;
+            let from = confirmed;
             let row = params![id, to.delivered.0, to.read.0, from.delivered.0, from.read.0];
             execute(connection, sql, row)
         }
@@ -188,7 +189,8 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
 
 /// Settles `mark`, unless the message got another mark while the request was in flight.
 fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: KeyBackupMark) -> Result<()> {
-    let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
+    let conversation = id.conversation.as_bytes();
+    let seq = read::sql_seq(id.seq);
     match mark {
         KeyBackupMark::Missing | KeyBackupMark::Uploaded => Ok(()),
         KeyBackupMark::Due => {
@@ -291,7 +293,8 @@ impl MessageTable for Tables<'_> {
         id: CanonicalId,
         row: Option<(KeyBackupMark, Option<Seq>)>,
     ) -> Result<(), StoreError> {
-        let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
+        let conversation = id.conversation.as_bytes();
+        let seq = read::sql_seq(id.seq);
         let Some((mark, target)) = row else {
             let sql = "DELETE FROM message_index WHERE conversation = ?1 AND seq = ?2";
             return execute(self.0, sql, params![conversation, seq]).map_err(store_error);
@@ -306,7 +309,8 @@ impl MessageTable for Tables<'_> {
         id: CanonicalId,
         change: &frames::Change,
     ) -> Result<(), StoreError> {
-        let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
+        let conversation = id.conversation.as_bytes();
+        let seq = read::sql_seq(id.seq);
         let changes = frames::Changes { changes: vec![change.clone()] };
         let frame = encode_server_frame(ServerFrame::Changes(changes));
         let sql = "INSERT OR REPLACE INTO early_change SELECT ?1, ?2, ?3, ?4
@@ -321,7 +325,8 @@ impl MessageTable for Tables<'_> {
 
     fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, StoreError> {
         let sql = "DELETE FROM message_index WHERE conversation = ?1 AND seq <= ?2";
-        let (conversation, seq) = (last.conversation.as_bytes(), read::sql_seq(last.seq));
+        let conversation = last.conversation.as_bytes();
+        let seq = read::sql_seq(last.seq);
         execute(self.0, sql, params![conversation, seq]).map_err(store_error)?;
         Ok(self.0.changes() > 0)
     }
@@ -332,7 +337,9 @@ fn write_message(
     conversation: ConversationId,
     stored: frames::Message,
 ) -> Result<()> {
-    let (id, seq, at_ms) = (conversation.as_bytes(), stored.seq, stored.at_ms);
+    let id = conversation.as_bytes();
+    let seq = stored.seq;
+    let at_ms = stored.at_ms;
     let chain = (!stored.chain.is_empty()).then(|| stored.chain.to_vec());
     let deliver = frames::Deliver { messages: vec![stored], catching_up: false };
     let bytes = encode_server_frame(ServerFrame::Deliver(deliver));

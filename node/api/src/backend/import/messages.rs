@@ -62,7 +62,8 @@ pub(super) async fn store(
     let refusal = refusals.into_iter().min_by_key(|(number, _)| *number);
     let end = refusal.as_ref().map_or(u64::MAX, |(number, _)| *number);
 
-    let (mut counts, mut batches) = (ImportCounts::default(), Vec::new());
+    let mut counts = ImportCounts::default();
+    let mut batches = Vec::new();
     for (lines, plan) in conversations.into_iter().zip(plans) {
         batches.extend(ConversationBatch::new(state, lines, plan, (end, &mut counts)));
     }
@@ -150,16 +151,19 @@ impl ConversationBatch {
         (end, counts): (u64, &mut ImportCounts),
     ) -> Option<Self> {
         let first = &lines.first()?.line;
-        let (id, peer) = (first.conversation, first.receiver.clone().filter(|_| after == Seq(0)));
+        let id = first.conversation;
+        let peer = first.receiver.clone().filter(|_| after == Seq(0));
         let new_direct = peer.map(|peer| [first.sender.clone(), peer]);
-        let (mut messages, mut all_senders) = (Vec::new(), BTreeSet::new());
+        let mut messages = Vec::new();
+        let mut all_senders = BTreeSet::new();
         let lines = lines.into_iter().take_while(|it| it.number < end).map(|it| it.line);
         for (line, step) in lines.zip(steps) {
             let Step::Store { reply_to, thread } = step else {
                 counts.skipped += 1;
                 continue;
             };
-            let (text, custom) = (line.text, line.custom);
+            let text = line.text;
+            let custom = line.custom;
             let mut body = Body { text, custom, reply_to, thread, ..Body::default() };
             state.entropy.fill(&mut body.salt.0);
             all_senders.insert(line.sender.clone());
@@ -259,7 +263,9 @@ impl KeyRead for PlanImport {
     fn read(&self, replica: &ShardReader, lines: &Self::Key) -> Result<Plan, StoreError> {
         let head = lines.first().map(|first| replica.head(first.line.conversation)).transpose()?;
         let mut planner = Planner::new(replica, head.flatten())?;
-        let (mut steps, mut refusal, mut senders) = (Vec::new(), None, BTreeSet::new());
+        let mut steps = Vec::new();
+        let mut refusal = None;
+        let mut senders = BTreeSet::new();
         for checked in lines {
             match planner.plan(checked)? {
                 Ok(step) => steps.push(step),
@@ -333,16 +339,19 @@ impl<'a> Planner<'a> {
         if let Some(problem) = checked.refusal.clone().or_else(|| self.check_position(line)) {
             return Ok(Err(problem));
         }
-        let (mut reply_to, mut thread) = (None, None);
+        let mut reply_to = None;
+        let mut thread = None;
         if let Some(id) = &line.reply_to {
             let Some((parent, its_thread)) = self.find(line.conversation, id)? else {
                 let reason = "must be the messageId of an earlier message of this conversation";
                 return Ok(Err(invalid_field("replyTo", reason)));
             };
-            (reply_to, thread) = (Some(parent), its_thread.or(Some(parent)));
+            reply_to = Some(parent);
+            thread = its_thread.or(Some(parent));
         }
         let seq = self.last_planned_seq.next();
-        (self.last_planned_seq, self.last_planned_at) = (seq, line.sent_at);
+        self.last_planned_seq = seq;
+        self.last_planned_at = line.sent_at;
         self.planned.entry(&line.id).or_default().push(Planned { line, seq, thread });
         Ok(Ok(Step::Store { reply_to, thread }))
     }
@@ -375,8 +384,8 @@ impl<'a> Planner<'a> {
         if let Some(earlier) = planned.find(|earlier| earlier.sender == line.sender) {
             return Ok(Some(is_same(earlier.sent_at, &earlier.text, &earlier.custom)));
         }
-        let (records, device) =
-            (self.seqs_of(line.conversation, &line.id)?, DeviceId::import(&line.sender));
+        let records = self.seqs_of(line.conversation, &line.id)?;
+        let device = DeviceId::import(&line.sender);
         let Some((_, seq)) = records.into_iter().find(|(its, _)| *its == device) else {
             return Ok(None);
         };

@@ -241,7 +241,8 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
     let mut known_ids: Vec<String> = NAMES.map(str::to_owned).into();
     known_ids.extend([format!("{id}-1"), format!("{direct}-1"), id.to_string(), "one".to_owned()]);
     known_ids.extend([format!("{notes}-1"), notes.to_string()]);
-    let (by, expires_at) = (user("alice"), chat::Timestamp(u64::MAX));
+    let by = user("alice");
+    let expires_at = chat::Timestamp(u64::MAX);
     let invitation = Invitation { group, by, expires_at, change: chat::ChangeNumber(0) };
     known_ids.push(
         state.tokens.sign_invitation(state.clock.now(), &invitation).expect("there is a key"),

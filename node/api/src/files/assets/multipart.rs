@@ -83,7 +83,8 @@ impl<S: Stream<Item = Result<Bytes, Problem>> + Unpin> ParserFeeder<S> {
         &mut self,
         step: impl Future<Output = multer::Result<T>>,
     ) -> Result<T, Problem> {
-        let (mut step, initial_budget) = (pin!(step), self.budget);
+        let mut step = pin!(step);
+        let initial_budget = self.budget;
         loop {
             if let Some(result) = step.as_mut().now_or_never() {
                 return result.map_err(|error| malformed(&format!("malformed form: {error}")));

@@ -121,7 +121,8 @@ const FAULTS: &[FaultCase] = &[
         THREE,
         same_config,
         |facts| {
-            (facts.local_node, facts.leader) = (NodeId(3), None);
+            facts.local_node = NodeId(3);
+            facts.leader = None;
             facts.reachable.remove(&NodeId(1));
         },
         Verdict::LeaderUnreachable,
@@ -188,7 +189,8 @@ const FAULTS: &[FaultCase] = &[
         |facts| {
             let digests: BTreeMap<_, _> =
                 [1, 2, 3].map(|node| (NodeId(node), test_digest(node == 3))).into();
-            let (group, differing) = (GROUP, [NodeId(3)].into());
+            let group = GROUP;
+            let differing = [NodeId(3)].into();
             let divergence = Divergence { group, index: 70, digests, differing, slots: vec![7] };
             facts.divergence = Some(divergence);
         },

@@ -29,8 +29,10 @@ impl TestGroup {
             |n| Identity { user: user(&format!("m{n:04}")), device: DeviceId(n as u64 + 1) };
         let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
-        let (owner, members) = (identity(0).user, (1..size).map(|n| identity(n).user).collect());
-        let (name, history) = (String::new(), HistoryVisibility::All);
+        let owner = identity(0).user;
+        let members = (1..size).map(|n| identity(n).user).collect();
+        let name = String::new();
+        let history = HistoryVisibility::All;
         fake.apply(
             id,
             &Command::CreateGroup {
@@ -112,7 +114,9 @@ proptest! {
                 0 => Command::RemoveMember { by, member: removed },
                 _ => group.confirmation(member, seq, read),
             };
-            let (before, mut notified, after) = (group.watermarks(), group.apply(&command), group.watermarks());
+            let before = group.watermarks();
+            let mut notified = group.apply(&command);
+            let after = group.watermarks();
             notified.retain(|n| *n != member);
             let expected = (0..size).filter(|n| after[*n].is_some() && before[*n] != after[*n]);
             prop_assert_eq!(notified, expected.collect::<Vec<_>>(), "{:?}", command);

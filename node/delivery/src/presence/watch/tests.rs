@@ -233,7 +233,8 @@ async fn passive_member_is_refused_once_however_often_it_is_checked() {
     let mut fixture = Fixture::new();
     create_group(&fixture.fake, "team", "alice", BTreeSet::new());
     let id = ConversationId::group(&GroupId::parse("team").expect("valid"));
-    let (by, members) = (user("alice"), [user("carol")].into());
+    let by = user("alice");
+    let members = [user("carol")].into();
     fixture.fake.apply(id, &chat::Command::AddMembers { by, members, passive: true });
     fixture.set(&["carol"]);
     let watches = fixture.poller.watches.clone();
@@ -271,7 +272,9 @@ async fn unavailable_shard_leaves_only_its_own_contacts_unverified() {
 fn create_group(fake: &FakeCluster, name: &str, owner: &str, members: BTreeSet<UserId>) {
     let group = GroupId::parse(name).expect("valid");
     let id = ConversationId::group(&group);
-    let (name, owner, history) = (String::new(), user(owner), HistoryVisibility::All);
+    let name = String::new();
+    let owner = user(owner);
+    let history = HistoryVisibility::All;
     fake.apply(
         id,
         &chat::Command::CreateGroup {

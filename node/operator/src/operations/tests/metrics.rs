@@ -115,7 +115,8 @@ fn fake_samples() -> Vec<sampled::Sample> {
             self.0.shards.clone()
         }
         fn peers(&self) -> Vec<PeerStatus> {
-            let (client, round_trip_us) = (String::new(), Some(1500));
+            let client = String::new();
+            let round_trip_us = Some(1500);
             vec![PeerStatus { id: 2, client, round_trip_us, ..PeerStatus::default() }]
         }
         fn serving_state(&self) -> super::ServingState {
@@ -147,7 +148,8 @@ fn fake_samples() -> Vec<sampled::Sample> {
 fn metric_list_matches_the_exported_metrics() {
     let listed: BTreeMap<&str, &Metric> = list::all().map(|metric| (metric.name, metric)).collect();
     assert_eq!(listed.len(), list::all().count(), "a metric is listed twice");
-    let (used, sampled) = (workspace_macro_calls(), fake_samples());
+    let used = workspace_macro_calls();
+    let sampled = fake_samples();
     for MacroCall { kind, name, labels } in &used {
         let metric = listed.get(name.as_str());
         let metric = metric.unwrap_or_else(|| panic!("{name} is recorded but not listed"));
@@ -227,7 +229,8 @@ fn counters_in_alerts() -> Vec<String> {
 
 #[test]
 fn counters_used_by_alerts_start_at_zero() {
-    let (rendered, counters) = (MetricsHandle::detached().render(), counters_in_alerts());
+    let rendered = MetricsHandle::detached().render();
+    let counters = counters_in_alerts();
     assert!(counters.len() > 2, "too few counters found in the alert rules: {counters:?}");
     for counter in counters {
         let prefix = counter.trim_end_matches('}');
@@ -287,7 +290,9 @@ fn render_page() -> String {
         for metric in section.metrics {
             let labels: Vec<String> =
                 metric.labels.iter().map(|(name, bound)| format!("`{name}`: {bound}")).collect();
-            let (name, kind, unit) = (metric.name, metric.kind.as_str(), unit(metric.name));
+            let name = metric.name;
+            let kind = metric.kind.as_str();
+            let unit = unit(metric.name);
             let labels = labels.join("; ");
             let _ = writeln!(page, "| `{name}` | {kind} | {unit} | {} | {labels} |", metric.help);
         }

@@ -176,8 +176,11 @@ mod tests {
         });
         batcher.record_progress(conversation, Seq(3));
         for (tag, seq) in tags {
-            let (at, order) = (Timestamp(1), OrderNumber(1));
-            let (duplicate, delivered, read) = (false, false, false);
+            let at = Timestamp(1);
+            let order = OrderNumber(1);
+            let duplicate = false;
+            let delivered = false;
+            let read = false;
             let ack = SendAck { seq, at, order, duplicate, contiguous: false, delivered, read };
             batcher.complete(now, tag, Ok((CanonicalId { conversation, seq }, ack)));
         }

@@ -98,7 +98,8 @@ impl JsonCodec {
         for message in own {
             raise_status(&mut message.status, message.seq, update);
             if message.status.delivered {
-                let (sender, to) = (user.as_str(), Destination::for_sender(kind, user));
+                let sender = user.as_str();
+                let to = Destination::for_sender(kind, user);
                 let echo = MessageEcho { sender, to, message_id: message.message_id.as_str() };
                 let id = CanonicalId { conversation: *conversation, seq: message.seq };
                 let sent = SentMessage::new(echo, id, message.order, message.at, message.status);

@@ -90,7 +90,8 @@ impl JsonClient {
 
 fn setup() -> (Arc<FakeCluster>, Arc<SessionContext>, Identity, Identity) {
     let (fake, context) = fake_session_node();
-    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let alice = fake.create_user("alice", 1);
+    let bob = fake.create_user("bob", 2);
     (fake, context, alice, bob)
 }
 
@@ -216,7 +217,9 @@ async fn message_without_other_members_is_read_at_once() {
     let (fake, context, alice, _bob) = setup();
     let group = GroupId::parse("alone").expect("valid");
     let id = ConversationId::group(&group);
-    let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
+    let name = String::new();
+    let owner = alice.user.clone();
+    let history = HistoryVisibility::All;
     let members = BTreeSet::new();
     fake.apply(
         id,
@@ -233,7 +236,8 @@ async fn message_without_other_members_is_read_at_once() {
         },
     );
     let mut conn = JsonClient::connect(&context, &alice).await;
-    let (mut note, mut solo) = (to_bob("n1"), to_bob("g1"));
+    let mut note = to_bob("n1");
+    let mut solo = to_bob("g1");
     note["receiverId"] = json!("alice");
     solo["receiverId"] = Value::Null;
     solo["groupId"] = json!("alone");
@@ -305,7 +309,8 @@ async fn retry_on_new_connection_gets_current_status() {
     assert_eq!(first.next_items().await[0]["delivered"], false);
     drop(first);
     let id = ConversationId::direct(&alice.user, &bob.user);
-    let (user, device) = (bob.user, bob.device);
+    let user = bob.user;
+    let device = bob.device;
     fake.apply(
         id,
         &chat::Command::Confirm {
@@ -332,15 +337,19 @@ async fn status_that_is_read_for_a_retry_holds_for_earlier_acknowledgements() {
     use crate::protocol::{ClientRequest, SendAck, SessionOutput};
     let (_fake, _context, alice, bob) = setup();
     let id = ConversationId::direct(&alice.user, &bob.user);
-    let (mut codec, mut out) = (super::JsonCodec::default(), crate::codec::FrameBuffer::default());
-    let (now, mut requests) = (tokio::time::Instant::now(), Vec::new());
+    let mut codec = super::JsonCodec::default();
+    let mut out = crate::codec::FrameBuffer::default();
+    let now = tokio::time::Instant::now();
+    let mut requests = Vec::new();
     let frame =
         json!({ "connection_id": "c", "payload": [to_bob("m3"), to_bob("m2"), to_bob("m1")] });
     codec.decode(frame.to_string().as_bytes(), &mut requests);
     for (request, seq) in requests.into_iter().zip([3, 2, 1]) {
         let ClientRequest::Send(sent) = request else { panic!("expected a message") };
-        let (at, order) = (chat::Timestamp(1), chat::OrderNumber(seq));
-        let (seq, duplicate) = (chat::Seq(seq), seq > 1);
+        let at = chat::Timestamp(1);
+        let order = chat::OrderNumber(seq);
+        let duplicate = seq > 1;
+        let seq = chat::Seq(seq);
         let result = Ok(SendAck {
             seq,
             order,
@@ -350,7 +359,9 @@ async fn status_that_is_read_for_a_retry_holds_for_earlier_acknowledgements() {
             delivered: false,
             read: false,
         });
-        let (tag, conversation, message_id) = (sent.request.tag, Some(id), String::new());
+        let tag = sent.request.tag;
+        let conversation = Some(id);
+        let message_id = String::new();
         codec.encode(
             SessionOutput::SendResult { tag, conversation, message_id, result },
             now,
@@ -502,7 +513,8 @@ async fn catch_up_skips_the_devices_own_messages() {
     drop(conn);
 
     // The device has confirmed all messages from others, and its own later ones are not sent again.
-    let (user, device) = (alice.user.clone(), alice.device);
+    let user = alice.user.clone();
+    let device = alice.device;
     let confirm = Command::Confirm {
         user,
         device,
@@ -523,7 +535,9 @@ async fn group_status_includes_delivered_count() {
     let team = GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&team);
     let members = [bob.user.clone(), carol.user.clone()].into();
-    let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::SinceJoin);
+    let name = String::new();
+    let owner = alice.user.clone();
+    let history = HistoryVisibility::SinceJoin;
     fake.apply(
         id,
         &chat::Command::CreateGroup {
@@ -546,7 +560,8 @@ async fn group_status_includes_delivered_count() {
     let response = sender.next_items().await.remove(0);
     assert_eq!((&response["groupId"], &response["deliveredCount"]), (&json!("team"), &json!(0)));
     let confirm = |identity: &Identity| {
-        let (user, device) = (identity.user.clone(), identity.device);
+        let user = identity.user.clone();
+        let device = identity.device;
         fake.apply(
             id,
             &chat::Command::Confirm {
@@ -623,7 +638,9 @@ fn direct() -> ConversationId {
 
 /// Confirms, for the device of `identity`, that everything up to `seq` was read.
 fn mark_read(fake: &FakeCluster, identity: &Identity, seq: u64) {
-    let (user, device, seq) = (identity.user.clone(), identity.device, Seq(seq));
+    let user = identity.user.clone();
+    let device = identity.device;
+    let seq = Seq(seq);
     fake.apply(
         direct(),
         &Command::Confirm {
@@ -711,8 +728,11 @@ async fn cursor_move_over_others_messages_does_not_read_members() {
 async fn no_status_for_own_messages_hidden_by_rejoining() {
     let (fake, context, alice, bob) = setup();
     let group = GroupId::parse("team").expect("valid");
-    let (id, members) = (ConversationId::group(&group), BTreeSet::from([alice.user.clone()]));
-    let (name, owner, history) = (String::new(), bob.user.clone(), HistoryVisibility::SinceJoin);
+    let id = ConversationId::group(&group);
+    let members = BTreeSet::from([alice.user.clone()]);
+    let name = String::new();
+    let owner = bob.user.clone();
+    let history = HistoryVisibility::SinceJoin;
     fake.apply(
         id,
         &Command::CreateGroup {
@@ -732,7 +752,8 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
     fake.apply(id, &Command::AddMembers { by: bob.user.clone(), members, passive: false });
     let seq = fake.send_in(id, &alice, None, "after");
     let (mut sender, ..) = JsonClient::resume(&context, &alice, "").await;
-    let (user, device) = (bob.user.clone(), bob.device);
+    let user = bob.user.clone();
+    let device = bob.device;
     fake.apply(
         id,
         &Command::Confirm {
@@ -800,7 +821,8 @@ async fn client_without_resume_token_gets_status_of_newest_messages() {
     fake.clock.advance(1);
     fake.send_direct(&alice, "carol", "c1");
     let id = ConversationId::direct(&alice.user, &carol.user);
-    let (user, device) = (carol.user, carol.device);
+    let user = carol.user;
+    let device = carol.device;
     fake.apply(
         id,
         &Command::Confirm {
@@ -835,11 +857,14 @@ async fn client_without_resume_token_gets_status_of_newest_messages() {
 #[tokio::test(start_paused = true)]
 async fn status_advances_when_slowest_member_leaves() {
     let (fake, context, alice, bob) = setup();
-    let (carol, dave) = (fake.create_user("carol", 3), fake.create_user("dave", 4));
+    let carol = fake.create_user("carol", 3);
+    let dave = fake.create_user("dave", 4);
     let group = GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&group);
     let members = [&bob, &carol, &dave].map(|identity| identity.user.clone()).into();
-    let (name, owner, history) = (String::new(), alice.user.clone(), HistoryVisibility::All);
+    let name = String::new();
+    let owner = alice.user.clone();
+    let history = HistoryVisibility::All;
     fake.apply(
         id,
         &Command::CreateGroup {
@@ -858,7 +883,9 @@ async fn status_advances_when_slowest_member_leaves() {
         fake.send_in(id, &alice, None, text);
     }
     for (identity, seq) in [(&alice, 3), (&bob, 3), (&carol, 2), (&dave, 1)] {
-        let (user, device, seq) = (identity.user.clone(), identity.device, Seq(seq));
+        let user = identity.user.clone();
+        let device = identity.device;
+        let seq = Seq(seq);
         fake.apply(
             id,
             &Command::Confirm {
@@ -872,7 +899,8 @@ async fn status_advances_when_slowest_member_leaves() {
         );
     }
     let leaves = |identity: &Identity| {
-        let (by, member) = (identity.user.clone(), identity.user.clone());
+        let by = identity.user.clone();
+        let member = identity.user.clone();
         fake.apply(id, &Command::RemoveMember { by, member });
     };
     let summarize = |items: &[Value]| -> Vec<Value> {
@@ -908,7 +936,8 @@ async fn status_of_a_recent_message_is_reported_without_reading_rows() {
     fake.apply(team, &command);
     let direct = ConversationId::direct(&alice.user, &bob.user);
     let confirm = |id, Identity { user, device }: Identity, seq, read| {
-        let (seq, unreadable) = (chat::Seq(seq), Default::default());
+        let seq = chat::Seq(seq);
+        let unreadable = Default::default();
         fake.apply(
             id,
             &chat::Command::Confirm { user, device, seq, read, hidden: false, unreadable },

@@ -50,7 +50,8 @@ impl Script {
 /// A session whose device has all messages, and the changes before `next`.
 fn missing_changes(next: u64, last: u64) -> Script {
     let mut script = Script::authenticated();
-    let (next_change, last_change) = (ChangeNumber(next), ChangeNumber(last));
+    let next_change = ChangeNumber(next);
+    let last_change = ChangeNumber(last);
     let position = DevicePosition { next_change, last_change, ..position_at(3, 2) };
     script.session.handle_positions(vec![(conversation(), position)], &all_slots());
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
@@ -86,7 +87,8 @@ fn skipping_old_changes(confirmed: u64, early_change: Option<Change>) -> Script 
     let is_early = early_change.is_some();
     early_change.into_iter().for_each(|change| script.session.handle_hint(change_hint(change)));
     let confirmed_change = ChangeNumber(confirmed);
-    let (next_change, last_change) = (confirmed_change.next(), ChangeNumber(3));
+    let next_change = confirmed_change.next();
+    let last_change = ChangeNumber(3);
     let position =
         DevicePosition { next_change, last_change, confirmed_change, ..position_at(3, 2) };
     script.session.handle_positions(vec![(conversation(), position)], &all_slots());
@@ -127,7 +129,8 @@ fn old_changes_are_sent_if_an_unavailable_shard_may_have_a_confirmation() {
     script.session.skip_old_changes();
     let other_slot = (conversation().slot() + 1) % chat::SLOTS;
     script.session.record_unreadable(&[other_slot].into(), Timestamp(100));
-    let (next_change, last_change) = (ChangeNumber(1), ChangeNumber(2));
+    let next_change = ChangeNumber(1);
+    let last_change = ChangeNumber(2);
     let position = DevicePosition { next_change, last_change, ..position_at(3, 2) };
     script.session.handle_positions(vec![(conversation(), position)], &all_slots());
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));

@@ -19,7 +19,9 @@ impl Script {
     /// Discards pending actions, then confirms `seq`.
     fn confirm(&mut self, seq: u64, read: bool) {
         while self.session.poll_action().is_some() {}
-        let (conversation, seq, unreadable) = (conversation(), Seq(seq), Default::default());
+        let conversation = conversation();
+        let seq = Seq(seq);
+        let unreadable = Default::default();
         let request = ClientRequest::Confirm { tag: 1, conversation, seq, read, unreadable };
         self.session.handle_request(self.now, request);
     }
@@ -40,7 +42,8 @@ impl Script {
 
     /// Loads the conversation as a channel with nine posts, of which the user has read `read`.
     fn load_channel(&mut self, read: u64) {
-        let (id, cursor) = (conversation(), marks(read, read));
+        let id = conversation();
+        let cursor = marks(read, read);
         let position = DevicePosition { is_channel: true, cursor, ..position_at(1, 9) };
         self.session.handle_channels([id].into(), [(id, Some(position))].into());
     }

@@ -446,7 +446,8 @@ async fn status_covers_missed_progress_but_not_reads_before_connecting() {
 async fn hint_after_a_failed_channel_check_is_not_delivered_without_a_read() {
     let id = conversation();
     let group = chat::GroupId::parse("news").expect("valid");
-    let (name, history) = (String::new(), chat::HistoryVisibility::All);
+    let name = String::new();
+    let history = chat::HistoryVisibility::All;
     let kind = Arc::new(ConversationKind::Group { group, name, history });
     let position = DevicePosition { kind, is_channel: true, ..position_at(1, 4) };
     let mut script = Script::open(&[]);
@@ -470,7 +471,8 @@ async fn hint_after_a_failed_channel_check_is_not_delivered_without_a_read() {
 async fn channel_starts_at_its_head_of_the_welcome_unless_that_is_far_behind() {
     let id = conversation();
     let group = chat::GroupId::parse("news").expect("valid");
-    let (name, history) = (String::new(), chat::HistoryVisibility::All);
+    let name = String::new();
+    let history = chat::HistoryVisibility::All;
     let kind = Arc::new(ConversationKind::Group { group, name, history });
     for (last, start) in [(3, 3), (3 + GAP_MAX, 3), (4 + GAP_MAX, 4 + GAP_MAX)] {
         let kind = Arc::clone(&kind);

@@ -66,7 +66,8 @@ pub async fn unread_total(
 ) -> Result<UnreadTotal, Problem> {
     let list = shards.query_with(recency, ReadUserList(user.clone())).await?;
     let ids: Vec<_> = list.entries.iter().filter(|entry| !entry.muted).map(|it| it.id).collect();
-    let (read, mut total) = (CountUnread(user.clone(), purpose), UnreadTotal::default());
+    let read = CountUnread(user.clone(), purpose);
+    let mut total = UnreadTotal::default();
     for unread in read_available(shards, recency, &read, &ids).await? {
         let Unread { count, is_capped } = unread.unwrap_or(Unread { count: 0, is_capped: true });
         total.messages.count += count;
@@ -137,7 +138,8 @@ impl ConversationLists {
             listed.iter_mut().for_each(|(summary, entry)| entry.at = summary.view.head.last_at);
             listed.sort_by_key(|(_, entry)| Reverse(entry.sort_key()));
         }
-        let (count, mut size) = (listed.len(), PageSize::new(PAGE_BYTES_MAX));
+        let count = listed.len();
+        let mut size = PageSize::new(PAGE_BYTES_MAX);
         listed.retain(|(summary, _)| size.try_add(summary.response_bytes()));
         if listed.len() < count {
             next_after = listed.last().map(|(_, entry)| entry.sort_key());
@@ -317,7 +319,8 @@ impl ConversationSummary {
     ) -> Result<Option<Self>, StoreError> {
         let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
         let Some(visible_from) = view.visible_from(user) else { return Ok(None) };
-        let (after, before) = (Seq(visible_from.0 - 1), Some(view.head.last_seq.next()));
+        let after = Seq(visible_from.0 - 1);
+        let before = Some(view.head.last_seq.next());
         let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
         let last = replica.messages(id, span)?.pop();
         let unread = history::unread_count(replica, id, (&view, user), CountFor::Request)?;
@@ -342,7 +345,8 @@ impl LastMessage {
             ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
             ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,
         };
-        let (patch, status) = (patches.remove(&message.seq), statuses.status_of(&message));
+        let patch = patches.remove(&message.seq);
+        let status = statuses.status_of(&message);
         Ok(Self { message, patch, status })
     }
 }

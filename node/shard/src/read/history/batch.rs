@@ -65,7 +65,9 @@ impl<R: KeyRead> Query for Batch<R> {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Vec<R::Value>, QueryError> {
-        let (mut values, mut bytes, stopwatch) = (Vec::new(), 0, CpuStopwatch::start());
+        let mut values = Vec::new();
+        let mut bytes = 0;
+        let stopwatch = CpuStopwatch::start();
         for (slot, key) in &self.keys {
             if bytes >= PART_BYTES || !shard.slots().contains(slot) {
                 break;

@@ -59,7 +59,8 @@ pub async fn is_contact(
     if user == other {
         return Ok(true);
     }
-    let (router, direct) = (shards.router(), ConversationId::direct(user, other));
+    let router = shards.router();
+    let direct = ConversationId::direct(user, other);
     let settings = timeout(SETTINGS_TIMEOUT, router.read_barrier(other.slot()));
     let (_, blocks) = join(settings, router.read_barrier(direct.slot())).await;
     blocks.map_err(|error| problems::from_route(&error))?;
@@ -210,12 +211,14 @@ impl ContactSearch {
     ) -> (Vec<UserId>, usize) {
         let read = ReadSharedMembers { viewer: user.clone(), candidates: self.undecided.clone() };
         let results = read_each(shards, recency, &read, groups).await;
-        let (mut active, mut rows) = (BTreeSet::new(), 0);
+        let mut active = BTreeSet::new();
+        let mut rows = 0;
         for (group, shared) in groups.iter().zip(results) {
             let shared = match shared {
                 Ok(shared) => shared,
                 Err(problem) => {
-                    (self.has_skipped_group, self.failure) = (true, Some(problem));
+                    self.has_skipped_group = true;
+                    self.failure = Some(problem);
                     // Counted, so that failed reads end a step too.
                     rows += 1;
                     continue;

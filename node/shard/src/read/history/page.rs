@@ -154,7 +154,8 @@ impl PageReader<'_> {
     /// Reads the message at `seq` with half a page on each side. If one side has fewer messages,
     /// the other side fills the page.
     fn read_around(&self, seq: Seq) -> Result<HistoryPage, Problem> {
-        let (limit, bytes_max) = (self.query.limit, self.query.bytes_max / 2);
+        let limit = self.query.limit;
+        let bytes_max = self.query.bytes_max / 2;
         let hidden = Seq(self.visible.visible_from.0.saturating_sub(1));
         let from = Seq(seq.0.saturating_sub(1)).max(hidden);
         let end = self.visible.last_seq.next();

@@ -34,7 +34,8 @@ impl MessageRange {
 
     /// Returns the range that contains only `seq`.
     pub fn single(seq: Seq) -> Self {
-        let (after, before) = (Seq(seq.0.saturating_sub(1)), Some(seq.next()));
+        let after = Seq(seq.0.saturating_sub(1));
+        let before = Some(seq.next());
         Self { after, before, limit: 1, direction: Direction::OldestFirst }
     }
 }

@@ -108,7 +108,8 @@ impl MessageScan {
         bytes_max: usize,
         measure: fn(&Message, Option<&MessagePatch>) -> usize,
     ) -> Result<Self, StoreError> {
-        let (mut scan, mut size) = (Self::default(), PageSize::new(bytes_max));
+        let mut scan = Self::default();
+        let mut size = PageSize::new(bytes_max);
         'scan: while scan.messages.len() < range.limit {
             let limit = ROWS_PER_STEP.min(range.limit - scan.messages.len());
             let step = replica.messages(id, MessageRange { limit, ..range })?;
@@ -174,9 +175,11 @@ pub fn read_change_page(
     after: ChangeNumber,
     limit: usize,
 ) -> Result<Vec<Change>, StoreError> {
-    let (mut page, mut size) = (Vec::<Change>::new(), PageSize::new(PAGE_BYTES_MAX));
+    let mut page = Vec::<Change>::new();
+    let mut size = PageSize::new(PAGE_BYTES_MAX);
     while page.len() < limit {
-        let (count, wanted) = (page.len(), ROWS_PER_STEP.min(limit - page.len()));
+        let count = page.len();
+        let wanted = ROWS_PER_STEP.min(limit - page.len());
         let step = replica.changes(id, page.last().map_or(after, |last| last.number), wanted)?;
         page.extend(step.into_iter().take_while(|change| size.try_add(change_bytes(change))));
         if page.len() < count + wanted {

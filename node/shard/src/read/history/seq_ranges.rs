@@ -21,7 +21,8 @@ impl SeqRanges {
         self.0.retain(|range| {
             let is_disjoint = range.1 < from || to < range.0;
             if !is_disjoint {
-                (from, to) = (from.min(range.0), to.max(range.1));
+                from = from.min(range.0);
+                to = to.max(range.1);
             }
             is_disjoint
         });

@@ -239,7 +239,9 @@ async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
     let send = |from: &Identity, to: &str, numbers: std::ops::Range<u32>| {
         numbers.for_each(|number| _ = fake.send_direct(from, to, &format!("later {number}")));
     };
-    let (user, device, unreadable) = (bob.user.clone(), bob.device, Default::default());
+    let user = bob.user.clone();
+    let device = bob.device;
+    let unreadable = Default::default();
     let read = chat::Command::Confirm {
         user,
         device,

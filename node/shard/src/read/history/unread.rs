@@ -83,12 +83,15 @@ fn count(
     (count_max, bytes_max): (u64, usize),
     counts: impl Fn(&Message) -> bool,
 ) -> Result<Unread, StoreError> {
-    let (mut count, mut bytes, mut before) = (0, 0, last.next());
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut before = last.next();
     while after.next() < before {
         if bytes >= bytes_max || last.next().0 - before.0 >= SCAN_MAX {
             return Ok(Unread { count, is_capped: true });
         }
-        let (limit, direction) = (ROWS_PER_STEP, Direction::NewestFirst);
+        let limit = ROWS_PER_STEP;
+        let direction = Direction::NewestFirst;
         let step =
             replica.messages(id, MessageRange { after, before: Some(before), limit, direction })?;
         before = step.last().map_or(after, |oldest| oldest.seq);

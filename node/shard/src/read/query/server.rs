@@ -77,7 +77,8 @@ impl QueryServer {
         answer: impl Fn(&[u8], LocalShard) -> Option<EncodedAnswer> + Send + Sync + 'static,
     ) {
         self.shards.0.registered.write().insert(name);
-        let (server, answer): (_, Arc<Answer>) = (self.clone(), Arc::new(answer));
+        let server = self.clone();
+        let answer: Arc<Answer> = Arc::new(answer);
         self.handlers.register_encoded(name, move |_from, request| {
             server.clone().respond(request, Arc::clone(&answer)).boxed()
         });
@@ -95,7 +96,8 @@ impl QueryServer {
         let Ok(index) = shard.stored_index(shard.group()) else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };
-        let (group, slots) = (shard.group().0, shard.slots());
+        let group = shard.group().0;
+        let slots = shard.slots();
         let header = ResponseHeader::Served { group, slots, index, cpu_time };
         Ok([rpc::encode(&header), result].concat().into())
     }

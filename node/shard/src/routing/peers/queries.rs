@@ -34,7 +34,8 @@ impl PeerClient {
     /// Asks `node` for its supported feature levels. Returns `None` if it does not respond in time.
     pub async fn query_supported_levels(&self, node: u64) -> Option<SupportedLevels> {
         let response = self.query_bootstrap_status(node).await?;
-        let (min, max) = (FeatureLevel(response.level_min), FeatureLevel(response.level_max));
+        let min = FeatureLevel(response.level_min);
+        let max = FeatureLevel(response.level_max);
         let fits = response.release.len() <= RELEASE_BYTES_MAX;
         let release = if fits { response.release } else { String::new() };
         Some(SupportedLevels { min, max, release })

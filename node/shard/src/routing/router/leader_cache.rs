@@ -55,7 +55,8 @@ impl LeaderCache {
         owners: SlotOwners,
         running: RunningGroups,
     ) -> Self {
-        let (entries, learned) = (Mutex::default(), watch::Sender::new(()));
+        let entries = Mutex::default();
+        let learned = watch::Sender::new(());
         Self(Arc::new(Shared { node, peers, owners, running, entries, learned }))
     }
 
@@ -137,7 +138,8 @@ impl LeaderCache {
             return false;
         };
         let is_news = (entry.leader, entry.term) != (Some(leader), report.term);
-        (entry.leader, entry.term) = (Some(leader), report.term);
+        entry.leader = Some(leader);
+        entry.term = report.term;
         drop(entries);
         if is_news {
             self.0.learned.send_replace(());

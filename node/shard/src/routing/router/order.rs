@@ -230,7 +230,8 @@ mod tests {
                 (started, ticket)
             })
         };
-        let (third, second) = (wait(three), wait(two));
+        let third = wait(three);
+        let second = wait(two);
         tokio::task::yield_now().await;
         assert!(!second.is_finished() && !third.is_finished());
         drop(one);

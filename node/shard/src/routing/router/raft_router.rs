@@ -129,8 +129,8 @@ impl RaftRouter {
             let slot = receipts.first().map_or(0, |(id, _)| id.slot());
             let deadline = Instant::now() + ROUTE_TIMEOUT;
             let group = self.wait_for_owner(slot, None, deadline).await?;
-            let (ticket, command) =
-                (CommandOrder::default().issue_ticket(slot), proto::encode_receipts(&receipts));
+            let ticket = CommandOrder::default().issue_ticket(slot);
+            let command = proto::encode_receipts(&receipts);
             let response = self.submit_to(group, &ticket, &command, deadline).1.await?;
             proto::decode_receipt_responses(response).map_err(|error| {
                 tracing::error!(%error, "cannot decode the outcomes of receipts");
@@ -233,7 +233,8 @@ impl RouterBackend for RaftRouter {
     }
 
     fn submit_ordered(&self, order: &CommandOrder, slot: u16, command: Bytes) -> OutcomeFuture {
-        let (deadline, ticket) = (Instant::now() + ROUTE_TIMEOUT, order.issue_ticket(slot));
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
+        let ticket = order.issue_ticket(slot);
         // Enqueue the command now, before the future is polled, to preserve call order.
         let owner = self.owners.owner(slot).filter(|_| self.remote.lease().is_valid());
         let submitted = owner.map(|group| self.submit_to(group, &ticket, &command, deadline));

@@ -220,7 +220,9 @@ mod tests {
     fn confirm(device: u64, seq: u64, read: bool, unreadable: &[(u64, u64)]) -> Command {
         let unreadable =
             UnreadableRanges::covering(unreadable.iter().map(|it| (Seq(it.0), Seq(it.1))));
-        let (user, device, seq) = (user("bob"), DeviceId(device), Seq(seq));
+        let user = user("bob");
+        let device = DeviceId(device);
+        let seq = Seq(seq);
         Command::Confirm { user, device, seq, read, hidden: false, unreadable }
     }
 
@@ -232,7 +234,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn receipts_of_many_devices_share_bounded_commands_once_per_interval() {
-        let ((recorder, router), start) = (setup(), Instant::now());
+        let (recorder, router) = setup();
+        let start = Instant::now();
         let submit =
             |group, device| router.submit_receipt(receipt(group, confirm(device, 1, false, &[])));
         submit(0, 0).await.expect("accepted");

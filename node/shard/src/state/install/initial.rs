@@ -52,7 +52,8 @@ impl SnapshotInstaller<'_> {
         if !self.is_initial()? {
             return Ok(());
         }
-        let (mut rows, mut writer) = (self.current_rows()?, BatchWriter::new(self.tables));
+        let mut rows = self.current_rows()?;
+        let mut writer = BatchWriter::new(self.tables);
         while let Some((key, value)) = rows.next()? {
             remove(&mut writer, key, value);
             writer.write_if_full()?;

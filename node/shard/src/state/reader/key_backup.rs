@@ -47,7 +47,8 @@ impl ShardReader {
         if let Some(after) = after {
             start = start.max(key_after(&keys::key_backup_entry(user, generation, after)));
         }
-        let (mut page, mut bytes) = (BackupEntryPage::default(), 0);
+        let mut page = BackupEntryPage::default();
+        let mut bytes = 0;
         while start < end {
             let range = KeyRange::new(start.clone(), end.clone());
             let rows = self.tables.scan(range, Direction::Ascending, ROWS_PER_SCAN)?;

@@ -110,7 +110,9 @@ fn change_adds_no_cost_to_other_messages() {
     shard.run(&[send("m1")]);
     tables.take_counts();
     let change = |id: &str, op| {
-        let (by, device, seq) = (user("alice"), DeviceId(1), Seq(1));
+        let by = user("alice");
+        let device = DeviceId(1);
+        let seq = Seq(1);
         let change_id = MessageId::parse(id).expect("valid");
         in_team(chat::Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     };
@@ -273,7 +275,9 @@ fn published_messages_are_already_readable() {
 }
 
 fn confirm_in_team(member: &str, device: u64, seq: u64, (read, hidden): (bool, bool)) -> Command {
-    let (user, device, seq) = (user(member), DeviceId(device), Seq(seq));
+    let user = user(member);
+    let device = DeviceId(device);
+    let seq = Seq(seq);
     let command =
         chat::Command::Confirm { user, device, seq, read, hidden, unreadable: Default::default() };
     Command::Conversation { id: team(), command }
@@ -328,7 +332,8 @@ fn busy_group(others: u64) -> (TestShard, Arc<CountingTables>) {
 fn long_unread_count_reads_do_not_depend_on_group_size() {
     let rows_read = [20, 200].map(|others| {
         let (mut shard, tables) = busy_group(others);
-        let (reader, alice) = (shard.reader(), user("alice"));
+        let reader = shard.reader();
+        let alice = user("alice");
         shard.run(&[confirm_in_team("alice", 1, 1000, (true, false))]);
         let backend = DeviceId::backend(&alice).0;
         let later = |number| send_in_team("m0", 2, &format!("b{number}"));
@@ -349,7 +354,8 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
 fn send_counter_reads_do_not_depend_on_group_size() {
     for others in [20, 200] {
         let (shard, tables) = busy_group(others);
-        let (reader, member) = (shard.reader(), user("m0"));
+        let reader = shard.reader();
+        let member = user("m0");
         let devices = history::device_ids(&reader, &member).expect("no error");
         tables.take_rows_read();
         let read = SendCounters::read_with_view(&reader, team(), &member, devices.as_ref());
@@ -391,7 +397,8 @@ fn stored_receipts_match_the_whole_conversation_in_any_batching() {
         let mut entries = vec![entry(1000, &[create_group("team", "alice", &all)])];
         entries.extend((0..200).map(|step| {
             let number = random.below(all.len() as u64);
-            let (name, device) = (all[number as usize], 1 + 2 * number + random.below(2));
+            let name = all[number as usize];
+            let device = 1 + 2 * number + random.below(2);
             // Three members come and go, which takes the group across the threshold.
             let command = match random.below(8) {
                 0 => add_member("alice", all[number as usize % 3]),
@@ -416,8 +423,8 @@ fn stored_receipts_match_the_whole_conversation_in_any_batching() {
             let sender = &users[random.below(users.len() as u64) as usize];
             let others = |all: Vec<&UserId>| all.into_iter().filter(|one| *one != sender).count();
             for seq in (1..=whole.head.last_seq.0).map(Seq) {
-                let (delivered, read) =
-                    (others(whole.delivered_to(seq)), others(whole.read_by(seq)));
+                let delivered = others(whole.delivered_to(seq));
+                let read = others(whole.read_by(seq));
                 assert_eq!(view.delivered_to(seq), whole.delivered_to(seq));
                 assert_eq!(view.read_by(seq), whole.read_by(seq));
                 assert_eq!(view.receipt_counts(seq, sender), (delivered as u64, read as u64));
@@ -440,7 +447,8 @@ fn channel_of(count: u64) -> (TestShard, Arc<CountingTables>) {
     shard.run(&[create_channel(&["bob"]), send_in_team("alice", 1, "m1")]);
     // Copying bob's row is much faster than adding the others with commands.
     let bob = tables.get(&proto::keys::channel_member(team(), &user("bob"))).expect("no error");
-    let (bob, mut batch) = (bob.expect("bob is a member"), Batch::new());
+    let bob = bob.expect("bob is a member");
+    let mut batch = Batch::new();
     for number in 2..count {
         batch.put(proto::keys::channel_member(team(), &user(&format!("m{number}"))), bob.clone());
     }

@@ -20,12 +20,14 @@ fn body(text: &str) -> Body {
 }
 
 fn send(text: &str) -> Command {
-    let (receiver, body) = (Some(user("bob")), body(text));
+    let receiver = Some(user("bob"));
+    let body = body(text);
     in_chat(chat::Command::Send(SendMessage { receiver, body, ..message("alice", 1, "m1", None) }))
 }
 
 fn change(id: &str, op: MessageOp) -> Command {
-    let (by, change_id) = (user("alice"), MessageId::parse(id).expect("valid"));
+    let by = user("alice");
+    let change_id = MessageId::parse(id).expect("valid");
     let change = ChangeMessage { by, device: DeviceId(1), change_id, seq: Seq(1), op };
     in_chat(chat::Command::Change(change))
 }
@@ -37,7 +39,8 @@ fn edit(text: &str) -> Command {
 /// Returns whether the rows contain each of: the text, the edit, the salt, the unsalted hash and
 /// the attachment.
 fn remnants(shard: &TestShard) -> Vec<bool> {
-    let (rows, hash) = (shard.rows(), body("314159").digest());
+    let rows = shard.rows();
+    let hash = body("314159").digest();
     let found = |bytes: &[u8]| {
         rows.iter().any(|(_, value)| value.windows(bytes.len()).any(|part| part == bytes))
     };
@@ -76,7 +79,8 @@ fn deletion_and_expiry_erase_everything_that_could_confirm_a_guess() {
 
 #[test]
 fn retry_of_a_removed_device_is_not_stored_again() {
-    let (mut shard, id) = (TestShard::new(), direct("alice", "bob"));
+    let mut shard = TestShard::new();
+    let id = direct("alice", "bob");
     let first = send_direct("alice", "bob", 1, "m1", None);
     shard.run(std::slice::from_ref(&first));
     let state = |shard: &TestShard| shard.reader().conversation(id).expect("read").expect("exists");
@@ -90,10 +94,12 @@ fn retry_of_a_removed_device_is_not_stored_again() {
 
 #[test]
 fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
-    let (mut shard, alice) = (TestShard::new(), user("alice"));
+    let mut shard = TestShard::new();
+    let alice = user("alice");
     let to_alice = |command| Command::User { user: user("alice"), command };
     let add = |peer| {
-        let (conversation, to) = (direct("alice", peer), ListTarget::Peer(user(peer)));
+        let conversation = direct("alice", peer);
+        let to = ListTarget::Peer(user(peer));
         to_alice(UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) })
     };
     let remove =
@@ -117,7 +123,8 @@ fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
 
 #[test]
 fn avatar_is_stored_apart_from_the_account_and_erased_with_it() {
-    let (mut shard, alice) = (TestShard::new(), user("alice"));
+    let mut shard = TestShard::new();
+    let alice = user("alice");
     let to_alice = |command| Command::User { user: user("alice"), command };
     let set = |image: &[u8]| to_alice(UserCommand::SetAvatar { image: image.to_vec() });
     let stored = |shard: &TestShard| {

@@ -52,7 +52,8 @@ fn shard_with_backup() -> TestShard {
 
 /// Returns the size of the current backup, after checking that the quota is charged for it.
 fn size(shard: &TestShard) -> BackupSize {
-    let (reader, alice) = (shard.reader(), user("alice"));
+    let reader = shard.reader();
+    let alice = user("alice");
     let current = reader.key_backup(&alice).expect("read").current;
     let size = current.map(|backup| backup.size).unwrap_or_default();
     assert_eq!(reader.storage(&alice).expect("read").total(), size.bytes);
@@ -104,7 +105,8 @@ fn quota_counts_each_entry_once_and_never_refuses_a_deletion() {
 
 #[test]
 fn replaced_entries_stay_until_purged_and_never_join_a_later_backup() {
-    let (mut shard, alice) = (shard_with_backup(), user("alice"));
+    let mut shard = shard_with_backup();
+    let alice = user("alice");
     run_accepted(&mut shard, &[put(1, "a"), put(1, "b")]);
     assert!(!has_pending_cleanup(&shard));
     let delete = for_alice(KeyBackupCommand::Delete { key_id: key(1) });
@@ -143,7 +145,8 @@ fn page_is_bounded_by_prefix_count_and_bytes() {
         run_accepted(&mut shard, &[update(1, &[(name, Some(256 << 10))], u64::MAX)]);
     }
     let page = |prefix: &str, after: Option<&str>, limit: usize| {
-        let (reader, after) = (shard.reader(), after.map(id));
+        let reader = shard.reader();
+        let after = after.map(id);
         let page = reader.key_backup_entries(&user("alice"), 0, prefix, after.as_ref(), limit);
         let page = page.expect("read");
         (page.entries.len(), page.next)

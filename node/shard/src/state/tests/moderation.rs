@@ -11,8 +11,10 @@ fn in_team(command: chat::Command) -> Command {
 
 #[test]
 fn block_and_ban_hold_within_a_batch_and_after_a_restart() {
-    let (mut shard, id) = (TestShard::new(), direct("alice", "bob"));
-    let (by, user) = (user("alice"), user("bob"));
+    let mut shard = TestShard::new();
+    let id = direct("alice", "bob");
+    let by = user("alice");
+    let user = user("bob");
     let block = chat::Command::SetBlock { by: by.clone(), user: user.clone(), blocked: true };
     let ban = in_team(chat::Command::SetBan { by, user, banned: true });
     let setup =

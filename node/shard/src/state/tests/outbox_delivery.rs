@@ -331,7 +331,8 @@ async fn follower_does_not_deliver() {
 #[test]
 fn delivering_a_link_twice_is_idempotent() {
     let mut shard = TestShard::new();
-    let (conversation, to) = (team(), ListTarget::Peer(user("bob")));
+    let conversation = team();
+    let to = ListTarget::Peer(user("bob"));
     let joined = ChangeNumber(0);
     let command = UserCommand::AddToList { conversation, to: to.clone(), joined };
     let add = Command::User { user: user("alice"), command };

@@ -72,7 +72,8 @@ fn message_id_is_found_for_every_device_that_used_it() {
 #[test]
 fn missing_rows_read_as_none() {
     let reader = TestShard::new().reader();
-    let (alice, id) = (user("alice"), direct("alice", "bob"));
+    let alice = user("alice");
+    let id = direct("alice", "bob");
     assert_eq!(reader.conversation(id).expect("no error"), None);
     assert_eq!(reader.head(id).expect("no error"), None);
     assert_eq!(reader.member(id, &alice).expect("no error"), None);
@@ -88,7 +89,8 @@ fn account_device_and_links_are_read_separately() {
     let alice = |command| Command::User { user: user("alice"), command };
     let device = DeviceId(5);
     let digest = Body::default().digest();
-    let (conversation, to) = (direct("alice", "bob"), ListTarget::Peer(user("bob")));
+    let conversation = direct("alice", "bob");
+    let to = ListTarget::Peer(user("bob"));
     shard.run(&[
         register("alice"),
         alice(UserCommand::OpenSession {
@@ -101,7 +103,8 @@ fn account_device_and_links_are_read_separately() {
         }),
         alice(UserCommand::AddToList { conversation, to: to.clone(), joined: ChangeNumber(0) }),
     ]);
-    let (reader, name) = (shard.reader(), user("alice"));
+    let reader = shard.reader();
+    let name = user("alice");
     let account = reader.user(&name).expect("no error").expect("the user is registered");
     assert_eq!(account.password_hash, "hash");
     let session = reader.device(&name, device).expect("no error").expect("the session is open");
@@ -116,7 +119,8 @@ fn account_device_and_links_are_read_separately() {
 #[test]
 fn push_registrations_are_persisted_and_indexed_by_slot() {
     let mut shard = TestShard::new();
-    let (name, push) = (user("alice"), PushId(7));
+    let name = user("alice");
+    let push = PushId(7);
     let alice = |command| Command::User { user: user("alice"), command };
     let to_push = |command| alice(UserCommand::Push { push, command });
     let target = PushTarget::Webhook { url: "https://a.org/".to_owned(), secret: [3; 32] };
@@ -179,7 +183,8 @@ fn occupied_slots_lists_exactly_the_slots_with_rows() {
 fn channel_members_are_readable_until_the_channel_is_deleted() {
     let mut shard = TestShard::new();
     shard.run(&[create_channel(&["bob", "carol"])]);
-    let (reader, bob) = (shard.reader(), user("bob"));
+    let reader = shard.reader();
+    let bob = user("bob");
     let page = |after, limit| -> Vec<UserId> {
         let page = reader.channel_members(team(), after, limit);
         page.expect("no error").into_iter().map(|(user, _)| user).collect()

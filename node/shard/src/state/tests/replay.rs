@@ -24,7 +24,8 @@ fn replay(
     mut between_batches: impl FnMut(TestShard) -> TestShard,
 ) -> ReplayResult {
     let mut shard = TestShard::new();
-    let (mut outcomes, mut events) = (Vec::new(), Vec::new());
+    let mut outcomes = Vec::new();
+    let mut events = Vec::new();
     let mut rest = entries;
     while !rest.is_empty() {
         let count = (1 + generator.below(batch_len_max) as usize).min(rest.len());
@@ -84,8 +85,11 @@ fn result_is_independent_of_cache_size() {
 
 /// Generates a block, a ban, a moderator's deletion, or a step of deleting a user or a group.
 fn moderation(generator: &CommandGenerator) -> Command {
-    let (one, other) = (generator.name(), generator.name());
-    let (by, target, on) = (user(one), user(other), generator.below(2) == 0);
+    let one = generator.name();
+    let other = generator.name();
+    let by = user(one);
+    let target = user(other);
+    let on = generator.below(2) == 0;
     let pair = direct(one, other);
     let any = if generator.below(2) == 0 { team() } else { pair };
     let seq = Seq(1 + generator.below(4));
@@ -317,7 +321,8 @@ fn command_for_unowned_slot_returns_moved_and_writes_nothing() {
 
 /// Generates a role change, the removal of a deleted user, or a step of deleting the channel.
 fn channel_command(generator: &CommandGenerator) -> Command {
-    let (by, member) = (user(generator.name()), user(generator.name()));
+    let by = user(generator.name());
+    let member = user(generator.name());
     let roles = [chat::Role::Member, chat::Role::Admin, chat::Role::Owner];
     let command = match generator.below(40) {
         0 => chat::Command::DeleteGroup { by },

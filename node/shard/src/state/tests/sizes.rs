@@ -28,9 +28,12 @@ fn scan_size(shard: &TestShard) -> (u64, usize) {
 
 #[test]
 fn counted_growth_follows_the_scanned_size_up_and_down() {
-    let (mut shard, growth) = (TestShard::new(), Arc::new(GrowthListener::default()));
-    let (tables, outbox) = (Arc::clone(&shard.tables), shard.outbox.handle());
-    let (slots, owners) = (0..chat::SLOTS, SlotOwners::default());
+    let mut shard = TestShard::new();
+    let growth = Arc::new(GrowthListener::default());
+    let tables = Arc::clone(&shard.tables);
+    let outbox = shard.outbox.handle();
+    let slots = 0..chat::SLOTS;
+    let owners = SlotOwners::default();
     shard.machine = ShardStateMachine::open(GROUP, slots, tables, growth.clone(), outbox, owners)
         .expect("the tables open");
     let in_chat = |command| Command::Conversation { id: direct("alice", "bob"), command };
@@ -53,7 +56,9 @@ fn counted_growth_follows_the_scanned_size_up_and_down() {
 
     for seq in 1..=20 {
         let change_id = MessageId::parse(&format!("c{seq}")).expect("valid");
-        let (by, device, op) = (user("alice"), DeviceId(1), MessageOp::Delete);
+        let by = user("alice");
+        let device = DeviceId(1);
+        let op = MessageOp::Delete;
         let delete = ChangeMessage { by, device, change_id, seq: Seq(seq), op };
         shard.run(&[in_chat(chat::Command::Change(delete))]);
     }

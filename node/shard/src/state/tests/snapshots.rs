@@ -149,7 +149,8 @@ fn new_installation_discards_previously_staged_rows() {
 /// Returns an empty shard that has received the first half of a snapshot of `from`, and the
 /// remaining rows.
 fn half_installed(from: &TestShard, tables: Arc<dyn Tables>) -> (TestShard, Vec<Row>) {
-    let (mut shard, mut first) = (TestShard::open(tables), from.rows());
+    let mut shard = TestShard::open(tables);
+    let mut first = from.rows();
     let is_message = |(key, _): &Row| matches!(keys::parse(key), Ok(Key::Message(..)));
     let messages: Vec<usize> = (0..first.len()).filter(|at| is_message(&first[*at])).collect();
     let rest = first.split_off(messages[messages.len() / 2]);
@@ -191,7 +192,8 @@ fn entries_applied_during_initial_snapshot_do_not_see_or_break_it() {
 fn crash_during_fallback_to_staging_leaves_no_snapshot_rows() {
     let (ahead, behind, entries) = ahead_and_behind(9);
     for crash_point in 0.. {
-        let (inner, writes_left) = (MemoryTables::new(), AtomicUsize::new(usize::MAX));
+        let inner = MemoryTables::new();
+        let writes_left = AtomicUsize::new(usize::MAX);
         let failing =
             Arc::new(FailingTables { inner, writes_left, after_write: |_: &MemoryTables| {} });
         let (mut new, _) = half_installed(&ahead, failing.clone());
@@ -246,7 +248,8 @@ fn crash_at_every_point(behind: fn(u64) -> MemoryTables) {
             for halves in [0, 1, 2] {
                 let tables = behind(seed);
                 let old = all_rows(&tables);
-                let (inner, writes_left) = (tables.clone(), AtomicUsize::new(crash_point));
+                let inner = tables.clone();
+                let writes_left = AtomicUsize::new(crash_point);
                 let failing =
                     FailingTables { inner, writes_left, after_write: |_: &MemoryTables| {} };
                 let Some(finished) = crash_while_installing(&ahead, Arc::new(failing)) else {
@@ -296,7 +299,8 @@ fn recovery_survives_repeated_crashes() {
     let commit_point = (0..)
         .find(|crash_point| {
             let (_, tables, _) = ahead_and_behind(6);
-            let (inner, writes_left) = (tables.clone(), AtomicUsize::new(*crash_point));
+            let inner = tables.clone();
+            let writes_left = AtomicUsize::new(*crash_point);
             let failing = FailingTables { inner, writes_left, after_write: |_: &MemoryTables| {} };
             crash_while_installing(&ahead, Arc::new(failing));
             let marked =
@@ -304,12 +308,14 @@ fn recovery_survives_repeated_crashes() {
             marked.is_some() && tables.unflushed() == 0
         })
         .expect("the installation eventually commits");
-    let (inner, writes_left) = (tables.clone(), AtomicUsize::new(commit_point));
+    let inner = tables.clone();
+    let writes_left = AtomicUsize::new(commit_point);
     let failing = FailingTables { inner, writes_left, after_write: |_: &MemoryTables| {} };
     crash_while_installing(&ahead, Arc::new(failing));
     let mut tables = tables.crash(0);
     for crash_point in 0.. {
-        let (inner, writes_left) = (tables.clone(), AtomicUsize::new(crash_point));
+        let inner = tables.clone();
+        let writes_left = AtomicUsize::new(crash_point);
         let failing = FailingTables { inner, writes_left, after_write: |_: &MemoryTables| {} };
         let opened = TestShard::try_open(Arc::new(failing), Arc::new(StoppedRoute)).is_ok();
         tables = tables.crash(tables.unflushed() / 2);
@@ -387,7 +393,8 @@ fn install_removal_of_bob(create: Command) {
         let shards =
             Shards::for_test(Arc::new(tables.clone()), Router::new(Arc::new(StoppedRoute)));
         let history = history::HistoryReader::new(shards);
-        let (of, cut) = (HistoryScope::Conversation(team()), PagePosition::After(None));
+        let of = HistoryScope::Conversation(team());
+        let cut = PagePosition::After(None);
         let consistency = Consistency::Local;
         let query = HistoryQuery {
             target: of,

@@ -47,7 +47,8 @@ impl SplitReplica {
 
     /// Simulates a process restart.
     fn reopen(self) -> Self {
-        let (tables, owners) = (self.tables, SlotOwners::default());
+        let tables = self.tables;
+        let owners = SlotOwners::default();
         let old = open_machine(GROUP, 0..chat::SLOTS, &tables, &owners).expect("no error");
         Self { tables, owners, old }
     }
@@ -78,7 +79,8 @@ fn collect_rows(mut rows: Box<dyn RowReader>) -> Vec<Row> {
 /// Returns the peer whose conversation with alice moves to the new group, the peer whose
 /// conversation stays, and the slots to split off.
 fn split_fixture() -> (&'static str, &'static str, Range<u16>) {
-    let (one, other) = (direct("alice", "bob"), direct("alice", "carol"));
+    let one = direct("alice", "bob");
+    let other = direct("alice", "carol");
     match one.slot() > other.slot() {
         true => ("bob", "carol", slots_from(one)),
         false => ("carol", "bob", slots_from(other)),
@@ -368,7 +370,8 @@ fn empty_replica_refuses_a_snapshot_from_before_the_split() {
 #[test]
 fn interrupted_installation_recovers_with_the_snapshots_slots() {
     let (moved_peer, remaining_peer, slots) = split_fixture();
-    let (mut ahead, mut lagging) = (SplitReplica::new(), SplitReplica::new());
+    let mut ahead = SplitReplica::new();
+    let mut lagging = SplitReplica::new();
     let sends = [
         send_direct("alice", moved_peer, 1, "m1", None),
         send_direct("alice", remaining_peer, 1, "m1", None),
@@ -441,7 +444,8 @@ fn split_result_is_independent_of_batching() {
 
 #[test]
 fn channel_keeps_its_members_in_the_new_half() {
-    let (mut replica, slots) = (SplitReplica::new(), slots_from(team()));
+    let mut replica = SplitReplica::new();
+    let slots = slots_from(team());
     replica.apply_to_old(&[create_channel(&["bob"]), split(&slots)]);
     let mut new = replica.open_new_half(&slots).expect("the slots are unowned");
     let rows = collect_rows(new.view().expect("no error"));
@@ -457,7 +461,9 @@ fn each_receipt_of_a_command_is_checked_alone() {
     replica.apply_to_old(&sends);
     replica.apply_to_old(&[split(&slots)]);
     let receipt = |peer, by, device, seq| {
-        let (user, device, seq) = (user(by), chat::DeviceId(device), Seq(seq));
+        let user = user(by);
+        let device = chat::DeviceId(device);
+        let seq = Seq(seq);
         (direct("alice", peer), chat::Command::ConfirmInBackground { user, device, seq })
     };
     let receipts = Command::Receipts(vec![
@@ -475,8 +481,8 @@ fn each_receipt_of_a_command_is_checked_alone() {
     let responses = proto::decode_receipt_responses(response).expect("encoded");
     let responses = Vec::from_iter(responses.into_iter().map(|(response, _)| response));
     let refused = |refusal| CommandResponse::Outcome(Outcome::Refused(refusal));
-    let (outsider, beyond) =
-        (chat::Refusal::NoSuchConversation, chat::Refusal::BeyondEnd { last: Seq(1) });
+    let outsider = chat::Refusal::NoSuchConversation;
+    let beyond = chat::Refusal::BeyondEnd { last: Seq(1) };
     assert_eq!(responses[..3], [refused(outsider), refused(beyond), CommandResponse::Moved]);
     assert_eq!(accepted(&responses[3]).delivered, Seq(1));
 }

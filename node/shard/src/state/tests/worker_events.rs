@@ -17,7 +17,8 @@ fn only_a_message_with_no_older_one_to_expire_is_announced() {
     let mut shard = TestShard::new();
     let send = |id| send_direct("alice", "bob", 1, id, None);
     let apply = |command| Command::Conversation { id: direct("alice", "bob"), command };
-    let (by, retention) = (user("bob"), Some(Retention(1)));
+    let by = user("bob");
+    let retention = Some(Retention(1));
     let steps = [
         (send("m1"), true),
         (send("m2"), false),
@@ -38,7 +39,8 @@ fn only_a_message_with_no_older_one_to_expire_is_announced() {
 #[test]
 fn changes_that_may_leave_a_notification_to_send_are_announced() {
     let mut shard = TestShard::new();
-    let (device, conversation) = (DeviceId(1), direct("alice", "bob"));
+    let device = DeviceId(1);
+    let conversation = direct("alice", "bob");
     let push = |command| UserCommand::Push { push: PushId(1), command };
     let session = UserCommand::MintSession {
         device,
@@ -46,7 +48,8 @@ fn changes_that_may_leave_a_notification_to_send_are_announced() {
         refresh_digest: chat::Digest([0; 32]),
         start_seqs: Default::default(),
     };
-    let (to, joined) = (ListTarget::Peer(user("alice")), ChangeNumber(0));
+    let to = ListTarget::Peer(user("alice"));
+    let joined = ChangeNumber(0);
     let origin = chat::AccountOrigin::Password;
     let steps = [
         (UserCommand::Create { password_hash: String::new(), origin }, false),

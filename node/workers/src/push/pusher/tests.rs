@@ -84,8 +84,8 @@ fn add_user_with_webhook(fake: &FakeCluster, name: &str, server: &str) {
 /// Sends a direct message and publishes its event to `hints`.
 fn send_with_hint(fake: &FakeCluster, hints: &PushHints, from: &str, to: &str, text: &str) {
     let sender = shard::read::profiles::Identity { user: user(from), device: chat::DeviceId(1) };
-    let (seq, id) =
-        (fake.send_direct(&sender, to, text), chat::ConversationId::direct(&user(from), &user(to)));
+    let seq = fake.send_direct(&sender, to, text);
+    let id = chat::ConversationId::direct(&user(from), &user(to));
     let message = Arc::new(fake.messages(id, MessageRange::single(seq)).expect("memory").remove(0));
     let conversation = fake.conversation(id).expect("memory").expect("it exists");
     let audience = Arc::new(Audience {
@@ -107,7 +107,8 @@ fn add_users(fake: &FakeCluster, count: usize) -> Vec<String> {
 /// Runs `new_pusher` until a request goes to a URL that ends in `suffix`; returns the virtual time
 /// taken.
 async fn time_until_push(pusher: Pusher, servers: &FakeServers, suffix: &str) -> Duration {
-    let (stop, start) = (CancellationToken::new(), Instant::now());
+    let stop = CancellationToken::new();
+    let start = Instant::now();
     let running = tokio::spawn(pusher.run(stop.clone()));
     let pushed = async {
         while !servers.0.lock().iter().any(|url| url.ends_with(suffix)) {
@@ -167,7 +168,9 @@ async fn retries_do_not_restart_another_registrations_grace_period() {
     let servers = Arc::new(FakeServers::default());
     let mut pusher = new_pusher(&fake, &state, &servers);
     let settings = &mut Arc::get_mut(&mut pusher.context).expect("not shared yet").settings;
-    (settings.retry_min_ms, settings.retry_max_ms, settings.attempts_max) = (100, 100, u32::MAX);
+    settings.retry_min_ms = 100;
+    settings.retry_max_ms = 100;
+    settings.attempts_max = u32::MAX;
     let grace = settings.grace_period();
     add_user_with_webhook(&fake, "ben", "failing");
     let anna = fake.create_user("anna", 1);
@@ -284,7 +287,8 @@ async fn users_beyond_the_timer_bound_are_notified() {
     let servers = Arc::new(FakeServers::default());
     let mut pusher = new_pusher(&fake, &state, &servers);
     pusher.timers = DueQueue::new("push", 4, Instant::now());
-    let (names, hints) = (add_users(&fake, 40), pusher.hints.clone());
+    let names = add_users(&fake, 40);
+    let hints = pusher.hints.clone();
     let running = tokio::spawn(pusher.run(CancellationToken::new()));
     sleep(SETTLE).await;
     names.iter().for_each(|name| send_with_hint(&fake, &hints, "anna", name, "hello"));
@@ -298,7 +302,8 @@ async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
     let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let mut pusher = new_pusher(&fake, &state, &servers);
-    let (is_leader, hints) = (Arc::new(AtomicBool::new(true)), pusher.hints.clone());
+    let is_leader = Arc::new(AtomicBool::new(true));
+    let hints = pusher.hints.clone();
     let flag = Arc::clone(&is_leader);
     pusher.cluster = pusher.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
         true => LeaderSlots::all(),
@@ -329,7 +334,8 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
     let servers = Arc::new(FakeServers::default());
     let pusher = new_pusher(&fake, &state, &servers);
     add_users(&fake, 1);
-    let (ben, hints) = (user("ben0"), pusher.hints.clone());
+    let ben = user("ben0");
+    let hints = pusher.hints.clone();
     let running = tokio::spawn(pusher.run(CancellationToken::new()));
     sleep(SETTLE).await;
     send_with_hint(&fake, &hints, "anna", "ben0", "hello");
@@ -341,7 +347,8 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
     );
     sleep(SETTLE).await;
     assert!(servers.0.lock().is_empty());
-    let (to, joined) = (chat::ListTarget::Peer(user("anna")), chat::ChangeNumber(0));
+    let to = chat::ListTarget::Peer(user("anna"));
+    let joined = chat::ChangeNumber(0);
     fake.apply_user(&ben, &UserCommand::AddToList { conversation, to, joined });
     // The user's shard publishes this event when it applies the addition.
     hints.on_events(&[ShardEvent::PushStateChanged(ben)]);
@@ -378,7 +385,8 @@ async fn job_stops_at_its_time_limit_and_the_next_one_continues() {
         fake.send_direct(&sender, "ben", "hello");
     }
     let run_job = async || {
-        let (context, start) = (Arc::clone(&pusher.context), Instant::now());
+        let context = Arc::clone(&pusher.context);
+        let start = Instant::now();
         let run_job = PushJob {
             badge: Default::default(),
             context,
@@ -454,7 +462,9 @@ struct LeavesAfterConfirming(Arc<FakeCluster>);
 
 impl RemotePresence for LeavesAfterConfirming {
     fn any_online(&self, name: &UserId, foreground_only: bool) -> BoxFuture<'static, bool> {
-        let (device, seq, unreadable) = (chat::DeviceId(1), chat::Seq(1), Default::default());
+        let device = chat::DeviceId(1);
+        let seq = chat::Seq(1);
+        let unreadable = Default::default();
         let confirm = chat::Command::Confirm {
             user: user("ben"),
             device,
@@ -488,10 +498,11 @@ impl RemotePresence for LeavesAfterConfirming {
 #[tokio::test(start_paused = true)]
 async fn receipt_that_is_committed_just_before_its_user_leaves_prevents_the_push() {
     let (fake, mut state) = fake_delivery_node();
-    let (remote, clock) =
-        (Arc::new(LeavesAfterConfirming(Arc::clone(&fake))), Arc::clone(&fake.clock));
+    let remote = Arc::new(LeavesAfterConfirming(Arc::clone(&fake)));
+    let clock = Arc::clone(&fake.clock);
     state.presence = Presence::new(state.session_registry.clone(), remote, fake.shards(), clock);
-    let (servers, anna) = (Arc::new(FakeServers::default()), fake.create_user("anna", 2));
+    let servers = Arc::new(FakeServers::default());
+    let anna = fake.create_user("anna", 2);
     for name in ["ben", "carl"] {
         add_user_with_webhook(&fake, name, "quick");
         fake.send_direct(&anna, name, "hello");

@@ -140,7 +140,8 @@ async fn conversations_beyond_the_queue_bound_expire() {
 #[tokio::test(start_paused = true)]
 async fn idle_worker_reads_nothing_until_a_message_is_due() {
     let (fake, worker, group) = setup(0);
-    let (ids, hints) = (add_conversations(&fake, 40), worker.hints.clone());
+    let ids = add_conversations(&fake, 40);
+    let hints = worker.hints.clone();
     fake.settings.lock().change(Setting::MessageRetention(Duration::from_secs(1_000_000)));
     let running = tokio::spawn(worker.run(CancellationToken::new()));
     let heads_read_in_two_hours = async |wall_ms| {
@@ -190,7 +191,8 @@ async fn cluster_retention_reaches_conversations_without_a_period() {
 
 #[tokio::test(start_paused = true)]
 async fn change_during_a_check_triggers_another_check() {
-    let (id, now) = (setup(0).2, Timestamp(1));
+    let id = setup(0).2;
+    let now = Timestamp(1);
     let mut schedule = Schedule::new(9, now);
     assert!(schedule.start_check(id) && !schedule.start_check(id));
     schedule.finish_check(id, &CheckResult::default());
@@ -202,12 +204,14 @@ async fn change_during_a_check_triggers_another_check() {
 
 #[tokio::test(start_paused = true)]
 async fn lag_covers_waiting_and_failing_checks_and_returns_to_zero() {
-    let (id, now) = (setup(0).2, Timestamp(10_000));
+    let id = setup(0).2;
+    let now = Timestamp(10_000);
     let mut schedule = Schedule::new(9, now);
     schedule.queue.insert(id, Timestamp(9000));
     assert_eq!(schedule.lag(), Duration::from_secs(1));
     schedule.queue.pop_due(now, &LeaderSlots::all());
-    let (next, overdue_since) = (Some(Timestamp(12_000)), Some(Timestamp(3000)));
+    let next = Some(Timestamp(12_000));
+    let overdue_since = Some(Timestamp(3000));
     schedule.finish_check(id, &CheckResult { next, overdue_since });
     assert_eq!(schedule.lag(), Duration::from_secs(7));
     sleep(LAG_WINDOW).await;
@@ -219,9 +223,12 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
     let (fake, worker, _) = setup(1);
     let carol = fake.create_user("carol", 3);
     let group = chat::GroupId::parse("doomed").expect("valid");
-    let (id, by) = (ConversationId::group(&group), carol.user.clone());
-    let (name, history) = (String::new(), chat::HistoryVisibility::All);
-    let (owner, members) = (by.clone(), BTreeSet::new());
+    let id = ConversationId::group(&group);
+    let by = carol.user.clone();
+    let name = String::new();
+    let history = chat::HistoryVisibility::All;
+    let owner = by.clone();
+    let members = BTreeSet::new();
     fake.apply(
         id,
         &Command::CreateGroup {
@@ -249,7 +256,8 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
 #[tokio::test(start_paused = true)]
 async fn deleted_channel_is_found_by_the_scan_until_its_members_are_purged() {
     let (fake, worker, _) = setup(0);
-    let (carol, dave) = (fake.create_user("carol", 3), fake.create_user("dave", 4));
+    let carol = fake.create_user("carol", 3);
+    let dave = fake.create_user("dave", 4);
     let id = fake.create_news(&carol, &dave, chat::HistoryVisibility::All);
     let members = (0..chat::limits::CHANNEL_BATCH_MAX).map(|n| user(&format!("m{n}"))).collect();
     fake.apply(id, &Command::AddMembers { by: carol.user.clone(), members, passive: false });

@@ -90,7 +90,8 @@ impl World {
         for number in 0..addresses.len().max(CLIENTS_MIN) {
             let node = number % addresses.len();
             let probe = self.add_probe(&format!("sdk{number}"), node)?;
-            let (nodes, network) = ((addresses.clone(), node), self.network.clone());
+            let nodes = (addresses.clone(), node);
+            let network = self.network.clone();
             self.sdk_clients.push(SdkClient::new(number, &self.probes[probe], nodes, network));
         }
         self.chat_for(2 * SECOND);

@@ -17,7 +17,8 @@ impl World {
         let slots = self.cluster_config().shards[&parent].slots.clone();
         let middle = slots.start + (slots.end - slots.start) / 2;
         let split = |world: &Self| {
-            let (slots, if_epoch) = (middle..slots.end, world.cluster_config().epoch);
+            let slots = middle..slots.end;
+            let if_epoch = world.cluster_config().epoch;
             world.propose(&Command::SplitShard { group: parent, slots, if_epoch })
         };
         let is_split = |world: &Self| {

@@ -8,7 +8,8 @@ use crate::settings::Settings;
 const LOAD_TIME: Time = 85 * SECOND;
 
 fn busy(users: usize) -> Settings {
-    let (tick, think_time) = (8 * MS, 500 * MS);
+    let tick = 8 * MS;
+    let think_time = 500 * MS;
     Settings { users, devices: users, tick, think_time, splits_by_load: true, ..settings() }
 }
 

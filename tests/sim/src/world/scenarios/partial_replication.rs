@@ -128,7 +128,8 @@ fn sends_and_receipts_in_a_known_conversation_make_no_shard_query() {
         let connecting = world.queries_during(GATEWAY, 2 * SECOND);
         ensure("the queries of a connect are counted", !connecting.is_empty())?;
         world.wait_for_messages("the conversation becomes known")?;
-        let (connections, before) = (world.connections(), world.devices[0].acknowledged());
+        let connections = world.connections();
+        let before = world.devices[0].acknowledged();
         let busy = world.queries_during(GATEWAY, WINDOW);
         let status = world.devices[0].delivered_status(direct());
         ensure("many messages are sent and confirmed", status > before + 100)?;

@@ -43,7 +43,8 @@ impl Simulation {
 
     /// Notifies the device of the latest removal, as its connection would.
     pub(crate) fn notify_removal(&mut self, index: usize, name: &str) {
-        let (id, change) = (self.id, self.last_change);
+        let id = self.id;
+        let change = self.last_change;
         self.devices[index].keys.on_members_changed(id, &[name.to_owned()], false, change);
         self.persist(index);
     }

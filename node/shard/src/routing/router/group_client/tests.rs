@@ -141,7 +141,8 @@ impl Gateway {
         };
         let mut config = None;
         apply(&mut config, 0, "test", &bootstrap);
-        let (owners, peers) = (SlotOwners::default(), PeerClient::default());
+        let owners = SlotOwners::default();
+        let peers = PeerClient::default();
         owners.apply_config(&config.expect("bootstrapped"));
         let script = Arc::new(Mutex::new(Script { leader: Some(2), term: 1, ..Script::default() }));
         peers.connect(Arc::new(Replicas(Arc::clone(&script))), 1 << 20);
@@ -151,13 +152,15 @@ impl Gateway {
 
     fn submit(&self, command: u8) -> BoxFuture<'static, Result<Bytes, RouteError>> {
         let client = GroupClient::for_shard(GATEWAY, &self.peers, &self.leaders, GROUP);
-        let (ticket, deadline) = (self.order.issue_ticket(7), Instant::now() + ROUTE_TIMEOUT);
+        let ticket = self.order.issue_ticket(7);
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
         client.submit(ticket, Bytes::from(vec![command]), deadline).boxed()
     }
 
     fn elect(&self, leader: Option<u64>) {
         let mut script = self.script.lock();
-        (script.leader, script.term) = (leader, script.term + 1);
+        script.leader = leader;
+        script.term += 1;
     }
 
     fn log(&self) -> Vec<u8> {
@@ -187,7 +190,8 @@ async fn remote_commands_keep_their_order_across_leader_changes() {
         gateway.elect(None);
         let rejected = gateway.submit(2);
         gateway.elect(Some(successor));
-        let (third, fourth) = (gateway.submit(3), gateway.submit(4));
+        let third = gateway.submit(3);
+        let fourth = gateway.submit(4);
         // The later commands are polled first.
         assert!(join_all([fourth, third, rejected]).await.iter().all(Result::is_ok));
         assert_eq!(gateway.log(), [1, 2, 3, 4]);

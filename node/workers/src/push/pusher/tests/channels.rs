@@ -70,7 +70,8 @@ impl TestChannel {
         add_user_with_webhook(&fake, "anna", "quick");
         members.iter().for_each(|name| add_user_with_webhook(&fake, name, server));
         let id = create_channel(&fake, "news", members);
-        let (servers, is_leader) = (Arc::default(), Arc::new(AtomicBool::new(true)));
+        let servers = Arc::default();
+        let is_leader = Arc::new(AtomicBool::new(true));
         let mut pusher = new_pusher(&fake, &state, &servers);
         let flag = Arc::clone(&is_leader);
         pusher.cluster =
@@ -143,7 +144,8 @@ async fn post_notifies_only_offline_members_who_have_not_muted_written_or_read_i
     let TestChannel { fake, id, .. } = &channel;
     let mute = UserCommand::SetMuted { conversation: *id, muted: true, last_seq: Seq(0) };
     fake.apply_user(&user("muted"), &mute);
-    let (online, device) = (user("online"), DeviceId(2));
+    let online = user("online");
+    let device = DeviceId(2);
     let _session = channel.state.session_registry.register(&Identity { user: online, device });
     let seq = channel.post(&["muted", "online", "reader"]);
     let read = Command::Confirm {

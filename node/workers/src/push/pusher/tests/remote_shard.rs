@@ -68,20 +68,22 @@ impl TestNode {
         let (fake, state) = fake_delivery_node();
         let anna = fake.create_user("anna", 1);
         add_user_with_webhook(&fake, "ben", "quick");
-        let (ben, conversation) = (user("ben").slot(), conversation_with("anna").slot());
+        let ben = user("ben").slot();
+        let conversation = conversation_with("anna").slot();
         let boundary = ben.max(conversation);
         let (led, other) = match ben < conversation {
             true => (0..boundary, boundary..SLOTS),
             false => (boundary..SLOTS, 0..boundary),
         };
-        let (local, remote) =
-            (vec![fake.new_local_shard(1, led.clone())], fake.new_local_shard(REMOTE.0, other));
+        let local = vec![fake.new_local_shard(1, led.clone())];
+        let remote = fake.new_local_shard(REMOTE.0, other);
         let placement =
             Arc::new(RwLock::new(TestPlacement { local, remote: vec![remote.clone()] }));
         let router = Router::new(Arc::new(TwoShards { fake: Arc::clone(&fake), boundary }));
         let shards = Shards::with_test_placement(Arc::clone(&placement), router);
 
-        let (servers, is_leader) = (Arc::default(), Arc::new(AtomicBool::new(true)));
+        let servers = Arc::default();
+        let is_leader = Arc::new(AtomicBool::new(true));
         let mut pusher = new_pusher(&fake, &state, &servers);
         pusher.remote = RemoteMessages::new(shards.clone());
         Arc::get_mut(&mut pusher.context).expect("not shared yet").shards = shards;
@@ -236,7 +238,8 @@ async fn outstanding_notification_of_an_unreachable_shard_does_not_delay_later_o
     let carl = node.create_local_peer();
     node.set_reachable(false);
     let items = vec![(conversation_with("anna"), node.fake.send_direct(&node.anna, "ben", "far"))];
-    let (push, command) = (chat::PushId(1), chat::PushCommand::Notify { after: 0, items });
+    let push = chat::PushId(1);
+    let command = chat::PushCommand::Notify { after: 0, items };
     node.fake.apply_user(&user("ben"), &chat::UserCommand::Push { push, command });
     send_with_hint(&node.fake, &node.hints, &carl, "ben", "hello");
     assert_eq!(node.pushes().await, 2);
