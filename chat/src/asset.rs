@@ -31,7 +31,7 @@ use crate::slot::{ConversationId, slot_of};
 
 /// An asset id: 128 unguessable random bits, written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct AssetId([u8; 16]);
+pub struct AssetId(#[serde(with = "serde_bytes")] [u8; 16]);
 
 impl AssetId {
     /// Creates an id from raw bytes. Any 16 bytes are valid.

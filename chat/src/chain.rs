@@ -47,16 +47,16 @@ use crate::number::Seq;
 
 /// A value of the hash chain. All zero before the first message.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Chain(pub [u8; 32]);
+pub struct Chain(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 /// A SHA-256 digest, for example of a message body or of a secret that is compared but not stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Digest(pub [u8; 32]);
+pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 /// 128 random bits that hide a message's content in its digest. All zero means absent: not yet
 /// assigned, erased, or withheld.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Salt(pub [u8; 16]);
+pub struct Salt(#[serde(with = "serde_bytes")] pub [u8; 16]);
 
 impl Chain {
     /// Returns the chain value after `message`, given that `self` is the value before it. The

@@ -238,9 +238,29 @@ impl MessageEdit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataEdit {
     /// The application's data; `Some(None)` removes it.
+    #[serde(with = "nested_option")]
     pub custom: Option<Option<CustomData>>,
     /// The mentioned users. A stored edit has only those who were members when it was accepted.
     pub mentions: Option<BTreeSet<UserId>>,
+}
+
+/// Wraps the inner option in a tuple. Self-describing formats would otherwise encode both `None`
+/// and `Some(None)` as null.
+mod nested_option {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(
+        value: &Option<T>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        value.as_ref().map(|inner| (inner,)).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<T>, D::Error> {
+        Ok(Option::<(T,)>::deserialize(from)?.map(|(inner,)| inner))
+    }
 }
 
 impl MetadataEdit {

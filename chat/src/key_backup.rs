@@ -21,7 +21,7 @@ use crate::user::{AccountState, User};
 
 /// Identifies the key that encrypts a backup. Written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupKeyId(pub [u8; 16]);
+pub struct BackupKeyId(#[serde(with = "serde_bytes")] pub [u8; 16]);
 
 impl FromStr for BackupKeyId {
     type Err = IdError;

@@ -23,7 +23,7 @@ pub struct EncryptedPayload {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MlsContent {
     /// An application message: an MLS `PrivateMessage`.
-    Message(Vec<u8>),
+    Message(#[serde(with = "serde_bytes")] Vec<u8>),
     /// A key change from this epoch to the next.
     Handshake(Handshake),
 }
@@ -33,11 +33,14 @@ pub enum MlsContent {
 pub struct Handshake {
     /// An MLS `PublicMessage` with a commit. Empty if the handshake creates an MLS group: the first
     /// one of a conversation, or a reset.
+    #[serde(with = "serde_bytes")]
     pub commit: Vec<u8>,
     /// An MLS `Welcome` for the devices that the handshake adds.
+    #[serde(with = "serde_bytes")]
     pub welcome: Vec<u8>,
     /// The MLS `GroupInfo` of the new epoch, with the ratchet tree. A device that missed the
     /// welcome joins with it.
+    #[serde(with = "serde_bytes")]
     pub group_info: Vec<u8>,
     /// The last change that the author had seen. Members removed by a later change may have the new
     /// keys.

@@ -54,6 +54,7 @@ pub enum PushTarget {
         /// The URL to call.
         url: String,
         /// The shared signing key.
+        #[serde(with = "serde_bytes")]
         secret: [u8; 32],
     },
     /// A browser, through its push service (RFC 8030).
@@ -61,9 +62,10 @@ pub enum PushTarget {
         /// The subscription's endpoint URL.
         endpoint: String,
         /// The browser's public key: an uncompressed P-256 point (RFC 8291, `p256dh`).
-        #[serde(with = "long_array")]
+        #[serde(with = "serde_bytes")]
         key: [u8; 65],
         /// The subscription's authentication secret (RFC 8291, `auth`).
+        #[serde(with = "serde_bytes")]
         auth: [u8; 16],
     },
     /// An Apple device, through APNs.
@@ -112,7 +114,7 @@ impl fmt::Debug for PushTarget {
 
 /// The SHA-256 of a device's push address: its service and its normalized token or URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct PushAddress(pub [u8; 32]);
+pub struct PushAddress(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl PushAddress {
     /// Returns the slot of the address's [`PushClaim`].
@@ -264,23 +266,6 @@ pub enum PushCommand {
         /// The dead letter's number.
         number: u64,
     },
-}
-
-/// Serializes a byte array as a `Vec<u8>`, because serde supports arrays only up to 32 elements.
-mod long_array {
-    use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        bytes.serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>, const N: usize>(
-        from: D,
-    ) -> Result<[u8; N], D::Error> {
-        let bytes = Vec::<u8>::deserialize(from)?;
-        bytes.try_into().map_err(|_| D::Error::custom("the array has the wrong length"))
-    }
 }
 
 #[cfg(test)]

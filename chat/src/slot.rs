@@ -34,7 +34,7 @@ impl UserId {
 /// A conversation id: the slot as two big-endian bytes, then 14 bytes of a hash of the user or
 /// group names. Written as 32 lowercase hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ConversationId([u8; 16]);
+pub struct ConversationId(#[serde(with = "serde_bytes")] [u8; 16]);
 
 impl ConversationId {
     /// Returns the id of the direct conversation of two users, in either order. Both may be the

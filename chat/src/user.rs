@@ -142,6 +142,7 @@ pub struct Device {
     pub start_seqs: BTreeMap<ConversationId, Seq>,
     /// The MLS key package with which other members add the device to an encrypted conversation;
     /// empty if it has none.
+    #[serde(with = "serde_bytes")]
     pub key_package: Vec<u8>,
     /// [`User::signed_out_at`] when an issuer's token opened this session; 0 if there was none. The
     /// device id is the same in every session, so this keeps older tokens revoked.

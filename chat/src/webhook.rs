@@ -24,6 +24,7 @@ pub struct Webhook {
     /// The endpoint's absolute URL.
     pub url: String,
     /// The key with which requests are signed.
+    #[serde(with = "serde_bytes")]
     pub secret: [u8; 32],
     /// The types of events to deliver; empty for all.
     pub types: BTreeSet<EventType>,

@@ -52,7 +52,7 @@ struct Impairments {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ImpairmentsRequest;
+struct ImpairmentsRequest {}
 
 impl PeerRequest for ImpairmentsRequest {
     const NAME: &'static str = "progress";
@@ -166,7 +166,7 @@ fn disk_obstacle(node: &NodeHandle) -> Option<Obstacle> {
 async fn ask_peers(node: &NodeHandle) -> Vec<Impairments> {
     let mut requests = Vec::new();
     for peer in node.peer_ids().into_iter().filter(|peer| node.peers.is_alive(*peer)) {
-        requests.push(node.peers.request(NodeId(peer), &ImpairmentsRequest, CHECK_INTERVAL));
+        requests.push(node.peers.request(NodeId(peer), &ImpairmentsRequest {}, CHECK_INTERVAL));
     }
     join_all(requests).await.into_iter().flatten().collect()
 }

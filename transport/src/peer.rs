@@ -35,7 +35,7 @@ mod service;
 pub use detector::Direction;
 pub use error::{
     Certainty, Error, NodeRejection, PeerConnectionError, PeerError, RefusedConnections, Retry,
-    code,
+    UPGRADE_FROM_0_1, code,
 };
 pub use handle::{PeerStatus, PeerTransport};
 pub use health::NodeHealth;

@@ -13,3 +13,4 @@ mod peer_calls;
 mod peer_faults;
 mod peer_identity;
 mod peer_incarnation;
+mod peer_version;

@@ -24,7 +24,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Asks a node which of these assets it stores as one of their replicas.
 #[derive(Serialize, Deserialize)]
-struct ConfirmCopies(Vec<AssetId>);
+struct ConfirmCopies {
+    ids: Vec<AssetId>,
+}
 
 impl PeerRequest for ConfirmCopies {
     const NAME: &'static str = "confirm_asset_copies";
@@ -40,7 +42,7 @@ impl AssetService {
         self.serve_forwarded_steps(handlers);
         self.serve_discards(handlers);
         let assets = self.downgrade();
-        handlers.register(move |_from, ConfirmCopies(ids): ConfirmCopies| {
+        handlers.register(move |_from, ConfirmCopies { ids }: ConfirmCopies| {
             let assets = assets.upgrade();
             async move {
                 match assets {
@@ -94,7 +96,7 @@ impl AssetService {
         let stored = if node == self.deps.node {
             self.confirm_local_copies(ids).await
         } else if self.deps.peers.is_alive(node) {
-            let request = ConfirmCopies(ids);
+            let request = ConfirmCopies { ids };
             let response = self.deps.peers.request(NodeId(node), &request, CONFIRM_TIMEOUT).await;
             response.unwrap_or_default()
         } else {

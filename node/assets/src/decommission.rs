@@ -23,11 +23,18 @@ pub(crate) struct ListLocalAssets {
     first_slot: u16,
 }
 
+/// The answer to [`ListLocalAssets`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LocalAssetPage {
+    ids: Vec<AssetId>,
+    /// The first slot that was not read.
+    end: u16,
+}
+
 impl Query for ListLocalAssets {
     const NAME: &'static str = "list_local_assets";
     const IS_BACKGROUND: bool = true;
-    /// The assets, and the first slot that was not read.
-    type Output = (Vec<AssetId>, u16);
+    type Output = LocalAssetPage;
 
     fn slot(&self) -> u16 {
         self.first_slot
@@ -42,7 +49,7 @@ impl Query for ListLocalAssets {
             let end = next.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
             for slot in shard.occupied_slots(next..end) {
                 if ids.len() >= ASSETS_PER_PAGE {
-                    return Ok((ids, slot));
+                    return Ok(LocalAssetPage { ids, end: slot });
                 }
                 let mut assets = shard.assets_in_slot(slot)?;
                 assets.retain(|(_, asset)| asset.holders.contains(&Holder(self.node)));
@@ -51,7 +58,7 @@ impl Query for ListLocalAssets {
             }
             next = end;
         }
-        Ok((ids, next))
+        Ok(LocalAssetPage { ids, end: next })
     }
 }
 
@@ -66,7 +73,9 @@ impl AssetService {
         while *next_slot < SLOTS {
             yield_now().await;
             let query = ListLocalAssets { node, first_slot: *next_slot };
-            let Ok((ids, end)) = self.deps.shards.query(query).await else { return true };
+            let Ok(LocalAssetPage { ids, end }) = self.deps.shards.query(query).await else {
+                return true;
+            };
             let confirmed = self.confirmed_copies(&ids).await;
             for id in ids {
                 let replicas = self.deps.cluster.placement(id.slot());
@@ -118,8 +127,8 @@ mod tests {
             let mut queries = 0;
             while first_slot < SLOTS {
                 let query = ListLocalAssets { node: 1, first_slot };
-                let Ok((_, next_slot)) = query.run(&shard) else { panic!("unreadable") };
-                first_slot = next_slot;
+                let Ok(page) = query.run(&shard) else { panic!("unreadable") };
+                first_slot = page.end;
                 queries += 1;
             }
             queries

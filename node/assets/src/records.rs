@@ -18,18 +18,20 @@ const UPLOADS_PER_PAGE: usize = 1 << 16;
 
 /// Reads an asset's record.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ReadRecord(AssetId);
+pub(crate) struct ReadRecord {
+    id: AssetId,
+}
 
 impl Query for ReadRecord {
     const NAME: &'static str = "asset_record";
     type Output = Option<Asset>;
 
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.id.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<Asset>, QueryError> {
-        Ok(shard.asset(self.0)?)
+        Ok(shard.asset(self.id)?)
     }
 }
 
@@ -43,7 +45,7 @@ pub(crate) enum Location {
 
 /// Reads the [`Location`] of assets.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Locate;
+pub(crate) struct Locate {}
 
 impl KeyRead for Locate {
     const NAME: &'static str = "locate_assets";
@@ -95,7 +97,7 @@ impl Query for ListUploads {
 impl AssetService {
     /// Returns the record of an asset as of a linearizable read.
     pub async fn current_record(&self, id: AssetId) -> Result<Option<Asset>, Problem> {
-        self.deps.shards.query_with(Recency::Linearizable, ReadRecord(id)).await
+        self.deps.shards.query_with(Recency::Linearizable, ReadRecord { id }).await
     }
 
     /// Returns the ids of the assets that are charged to `owner`.
@@ -122,7 +124,7 @@ impl AssetService {
     pub(crate) async fn known_absent(&self, mut ids: Vec<AssetId>) -> Vec<AssetId> {
         // Most assets exist, and any replica can say so.
         for recency in [Recency::Monotonic, Recency::Linearizable] {
-            let locations = read_each(&self.deps.shards, recency, &Locate, &ids).await;
+            let locations = read_each(&self.deps.shards, recency, &Locate {}, &ids).await;
             let found = ids.into_iter().zip(locations);
             ids = found
                 .filter_map(|(id, found)| (found == Ok(Location::NoRecord)).then_some(id))

@@ -45,7 +45,7 @@ pub(crate) struct Grant {
 
 /// Asks of each grant whether any message of its conversation references its asset.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct IsReferenced;
+pub(crate) struct IsReferenced {}
 
 impl KeyRead for IsReferenced {
     const NAME: &'static str = "is_asset_referenced";
@@ -157,7 +157,7 @@ impl AssetService {
         let mut unreferenced = GrantsByConversation::new();
         let mut unanswered = 0_usize;
         for batch in keys.chunks(LOOKUPS_PER_BATCH) {
-            let answers = read_each(&self.deps.shards, recency, &IsReferenced, batch).await;
+            let answers = read_each(&self.deps.shards, recency, &IsReferenced {}, batch).await;
             for (&Grant { conversation, asset }, answer) in batch.iter().zip(answers) {
                 unanswered += usize::from(answer.is_err());
                 if matches!(answer, Ok(false)) {

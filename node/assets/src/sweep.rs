@@ -348,7 +348,8 @@ impl AssetService {
         for dir in self.deps.local.list_dirs().await? {
             let in_dir = self.deps.local.list_assets(dir).await?;
             for ids in in_dir.chunks(FILES_PER_BATCH) {
-                let located = read_each(&self.deps.shards, Recency::Monotonic, &Locate, ids).await;
+                let located =
+                    read_each(&self.deps.shards, Recency::Monotonic, &Locate {}, ids).await;
                 let mut surplus = Vec::new();
                 for (&id, location) in ids.iter().zip(located) {
                     match location {

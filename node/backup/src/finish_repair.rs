@@ -53,8 +53,9 @@ async fn mend_all(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem
     let is_repaired = |slot: u16| repair_of(config, slot).is_some();
     let mut next = ListReferences::from_slot(0);
     while let Some(query) = next {
-        let mut references;
-        (references, next) = shards.query_with(Recency::Linearizable, query).await?;
+        let page = shards.query_with(Recency::Linearizable, query).await?;
+        next = page.next;
+        let mut references = page.references;
         references.retain(|reference| reference.slots().into_iter().any(is_repaired));
         references.dedup();
         for chunk in references.chunks(CONCURRENCY) {

@@ -21,6 +21,7 @@ use runtime::background::BackgroundRuntime;
 use runtime::blocking::blocking;
 use runtime::clock::Entropy;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use shard::read::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest, Shards};
 use shard::routing::peers::PeerClient;
 use shard::routing::remote_shards::RemoteShards;
@@ -119,10 +120,18 @@ struct OpenView {
     pass: Pass,
 }
 
+/// The answer to [`OpenView`].
+#[derive(Serialize, Deserialize)]
+struct OpenedView {
+    /// The view's id.
+    view: u64,
+    /// The replica, with the position of the view.
+    status: ReplicaStatus,
+}
+
 impl ShardRequest for OpenView {
     const NAME: &'static str = "backup_open_view";
-    /// The view's id, and the replica with the position of the view.
-    type Output = (u64, ReplicaStatus);
+    type Output = OpenedView;
 
     fn target_slot(&self) -> u16 {
         self.slot
@@ -144,7 +153,7 @@ impl PeerRequest for ReadPage {
 /// A [`Page`] on the wire.
 #[derive(Serialize, Deserialize)]
 struct EncodedPage {
-    rows: Vec<(Vec<u8>, Vec<u8>)>,
+    rows: Vec<(ByteBuf, ByteBuf)>,
     bytes_read: usize,
 }
 
@@ -160,7 +169,11 @@ type Payloads<T> = Vec<Option<T>>;
 impl PeerRequest for ReadLog {
     const NAME: &'static str = "backup_read_log";
     /// Empty if the log does not have the first entry any more.
-    type Response = Result<Payloads<Vec<u8>>, String>;
+    type Response = Result<Payloads<ByteBuf>, String>;
+}
+
+fn into_bytes(buffer: ByteBuf) -> Bytes {
+    buffer.into_vec().into()
 }
 
 /// An open view of a group's rows.
@@ -207,7 +220,7 @@ impl RemoteView {
             Error::Unavailable(format!("cannot read shard {group} from node {node}: {reason}"))
         })?;
         Ok(page.map(|EncodedPage { rows, bytes_read }| {
-            let rows = rows.into_iter().map(|(key, value)| (Bytes::from(key), Bytes::from(value)));
+            let rows = rows.into_iter().map(|(key, value)| (into_bytes(key), into_bytes(value)));
             Page { rows: rows.collect(), bytes_read }
         }))
     }
@@ -251,7 +264,8 @@ impl ShardReplicas {
         let request = OpenView { slot: slots.start, pass };
         let this = self.clone();
         let answer = move |shard: LocalShard| this.clone().open_local_view(pass, shard);
-        let (view, status) = Box::pin(self.call_with_retries(group, &request, answer)).await?;
+        let OpenedView { view, status } =
+            Box::pin(self.call_with_retries(group, &request, answer)).await?;
         let node = NodeId(status.node);
         let next = ReadPage { view, page: 0 };
         let source = if node == self.deps.node {
@@ -343,7 +357,7 @@ impl ShardReplicas {
         }
         let response = self.deps.peers.request(node, request, PAGE_TIMEOUT).await;
         let payloads = response.unwrap_or_else(|error| Err(error.to_string()))?;
-        Ok(payloads.into_iter().map(|payload| payload.map(Bytes::from)).collect())
+        Ok(payloads.into_iter().map(|payload| payload.map(into_bytes)).collect())
     }
 
     /// Makes a linearizable request, retrying across elections and moves.
@@ -390,7 +404,7 @@ impl ShardReplicas {
         self,
         pass: Pass,
         shard: LocalShard,
-    ) -> Result<(u64, ReplicaStatus), QueryError> {
+    ) -> Result<OpenedView, QueryError> {
         let group = self.deps.raft.group(shard.group()).ok_or_else(unavailable)?;
         let (state, rows) = group.view().await.map_err(|_| unavailable())?;
         // A replica is released before its slots change and before its rows are deleted.
@@ -402,7 +416,7 @@ impl ShardReplicas {
         // Random, so that no id from before a restart names another view.
         let view = self.deps.entropy.next_u64();
         self.views.lock().insert(view, 0, PageReader::new(rows, Some(pass)));
-        Ok((view, status))
+        Ok(OpenedView { view, status })
     }
 
     async fn serve_page(self, request: ReadPage) -> Result<Option<EncodedPage>, String> {
@@ -415,14 +429,14 @@ impl ShardReplicas {
             return Ok(None);
         };
         self.views.lock().insert(view, page + 1, reader);
-        let rows = rows.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec()));
+        let rows = rows.into_iter().map(|(key, value)| (ByteBuf::from(key), ByteBuf::from(value)));
         Ok(Some(EncodedPage { rows: rows.collect(), bytes_read }))
     }
 
-    async fn serve_log(self, request: ReadLog) -> Result<Payloads<Vec<u8>>, String> {
+    async fn serve_log(self, request: ReadLog) -> Result<Payloads<ByteBuf>, String> {
         let background = self.deps.background.clone();
         let payloads = background.run(self.read_local_log(request)).await?;
-        Ok(payloads.into_iter().map(|payload| payload.map(Vec::from)).collect())
+        Ok(payloads.into_iter().map(|payload| payload.map(ByteBuf::from)).collect())
     }
 
     /// Reads only applied entries, because later ones may still be overwritten. Leaves out the

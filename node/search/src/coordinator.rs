@@ -199,8 +199,8 @@ impl SearchCoordinator {
             return self.local.find_matches(&self.shards, request.clone()).await.map(Some);
         }
         let response = self.peers.request(node, request, REMOTE_TIMEOUT).await;
-        let response = response.inspect(|(_, cpu_time)| cost::charge_cpu(*cpu_time));
-        match response.map(|(result, _)| result) {
+        let response = response.inspect(|measured| cost::charge_cpu(measured.cpu_time));
+        match response.map(|measured| measured.result) {
             Ok(Ok(answer)) => return Ok(Some(answer)),
             // Asking the next replica would build a second index.
             Ok(Err(problem)) if problem.code != ProblemCode::Internal => return Err(problem),

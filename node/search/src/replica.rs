@@ -57,10 +57,16 @@ pub(crate) struct FoundMatches {
     pub(crate) unindexed_bytes: usize,
 }
 
+/// The outcome of [`FindMatches`] on another node, and what it cost there.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MeasuredMatches {
+    pub(crate) result: Result<FoundMatches, Problem>,
+    pub(crate) cpu_time: Duration,
+}
+
 impl PeerRequest for FindMatches {
     const NAME: &'static str = "find_search_matches";
-    /// With the CPU time that it took.
-    type Response = (Result<FoundMatches, Problem>, Duration);
+    type Response = MeasuredMatches;
 }
 
 impl Search {
@@ -81,7 +87,10 @@ impl Search {
                 let _permit = search.admit(&request.user)?;
                 search.find_matches(&shards, request).await
             };
-            async move { cost::measure(background.run(answer)).await }
+            async move {
+                let (result, cpu_time) = cost::measure(background.run(answer)).await;
+                MeasuredMatches { result, cpu_time }
+            }
         });
     }
 

@@ -111,18 +111,20 @@ impl Query for ReadChanges {
 /// Reads how far all members have received and read a conversation, if it exists and is not a
 /// channel.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ReadWatermarks(pub(crate) ConversationId);
+pub(crate) struct ReadWatermarks {
+    pub(crate) id: ConversationId,
+}
 
 impl Query for ReadWatermarks {
     const NAME: &'static str = "session_floors";
     type Output = Option<ReceiptWatermarks>;
 
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.id.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<ReceiptWatermarks>, QueryError> {
-        let view = shard.view(self.0, &[])?.filter(|view| !view.head.is_channel());
+        let view = shard.view(self.id, &[])?.filter(|view| !view.head.is_channel());
         Ok(view.map(|view| view.watermarks()))
     }
 }
@@ -185,24 +187,27 @@ pub(crate) async fn read_sender_view(
     user: &UserId,
 ) -> Result<Option<ConversationView>, Problem> {
     // A stale list could lack the device that sent. Without a list, every device's row is read.
-    let devices = shards.query_with(Recency::Linearizable, ReadDeviceIds(user.clone())).await;
+    let devices =
+        shards.query_with(Recency::Linearizable, ReadDeviceIds { user: user.clone() }).await;
     let devices = devices.ok().flatten();
     shards.query(ReadSenderView { id, user: user.clone(), devices }).await
 }
 
 #[derive(Serialize, Deserialize)]
-struct ReadDeviceIds(UserId);
+struct ReadDeviceIds {
+    user: UserId,
+}
 
 impl Query for ReadDeviceIds {
     const NAME: &'static str = "session_device_ids";
     type Output = Option<BTreeSet<DeviceId>>;
 
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.user.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        Ok(history::device_ids(shard, &self.0)?)
+        Ok(history::device_ids(shard, &self.user)?)
     }
 }
 

@@ -151,7 +151,7 @@ async fn read_initial_heads(
     let (list, _) = positions::read_list(context, identity, None).await?;
     let all = list.conversations.into_iter().map(|(id, _)| (id, ())).collect();
     // Linearizable: a just acknowledged message that the read lacks would later be delivered as new.
-    let read = read_conversations(context, Recency::Linearizable, &ReadLastSeqs, all).await?;
+    let read = read_conversations(context, Recency::Linearizable, &ReadLastSeqs {}, all).await?;
     let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
     Ok((heads, read.unavailable))
 }

@@ -41,10 +41,18 @@ pub(crate) struct ReadMissedStatus {
     pub(crate) until: Arc<AppliedIndexes>,
 }
 
+/// The answer to [`ReadMissedStatus`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StatusChanges {
+    pub(crate) affected: SeqRanges,
+    /// Whether the replica has recorded all changes of the period.
+    pub(crate) is_tracked: bool,
+}
+
 impl ConversationRead for ReadMissedStatus {
     const NAME: &'static str = "session_missed_status";
     type Input = ();
-    type Output = (SeqRanges, bool);
+    type Output = StatusChanges;
 
     fn read(
         &self,
@@ -52,10 +60,13 @@ impl ConversationRead for ReadMissedStatus {
         recent: &RecentChanges,
         id: ConversationId,
         _input: &(),
-    ) -> Result<(SeqRanges, bool), StoreError> {
+    ) -> Result<StatusChanges, StoreError> {
         let ranges =
             recent.cursor_changes(shard.group(), id, &self.user, (&*self.since, &*self.until));
-        Ok((ranges, recent.covers(shard.group(), &self.since)))
+        Ok(StatusChanges {
+            affected: ranges,
+            is_tracked: recent.covers(shard.group(), &self.since),
+        })
     }
 }
 

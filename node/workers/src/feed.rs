@@ -101,7 +101,7 @@ impl EventFeed {
     /// # Errors
     /// `unavailable` if their shard has no leader.
     pub async fn webhooks(&self) -> Result<Webhooks, Problem> {
-        self.shards.query_with(Recency::Linearizable, ReadWebhooks).await
+        self.shards.query_with(Recency::Linearizable, ReadWebhooks {}).await
     }
 
     /// Returns the valid position that is nearest to an expired `cursor`.
@@ -239,7 +239,7 @@ impl Query for ReadFeedBounds {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ReadWebhooks;
+struct ReadWebhooks {}
 
 impl Query for ReadWebhooks {
     const NAME: &'static str = "webhooks";

@@ -150,14 +150,14 @@ pub struct GroupInfo {
 /// Serializes a [`Bytes`] field as a `Vec<u8>`.
 mod serde_bytes_field {
     use bytes::Bytes;
-    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+    use serde::{Deserialize as _, Deserializer, Serializer};
 
     pub(super) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-        bytes[..].serialize(to)
+        to.serialize_bytes(bytes)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        Vec::<u8>::deserialize(from).map(Bytes::from)
+        <&[u8]>::deserialize(from).map(Bytes::copy_from_slice)
     }
 }
 

@@ -39,7 +39,7 @@ fn join_request() -> Value {
         "secret": SECRET,
         "publicKey": PUBLIC_KEY,
         "names": ["chat.example.org"],
-        "maxLevel": 1,
+        "maxLevel": 2,
         "node": {
             "addresses": { "client": address(1), "peer": address(2), "operations": address(3) },
             "zone": null, "weight": 1
@@ -80,6 +80,11 @@ async fn send_refused_requests(cluster: &Cluster) {
         let response = admin_request(cluster, "POST", "/v1/cluster/join", None, body).await;
         assert_refused(&response, 400, "invalid_request");
     }
+    let mut of_version_0_1 = join_request();
+    of_version_0_1["maxLevel"] = json!(1);
+    let (_, problem) =
+        admin_request(cluster, "POST", "/v1/cluster/join", None, of_version_0_1).await;
+    assert!(problem["detail"].to_string().contains("synod backup verify"), "{problem}");
     let short = json!({ "secret": SECRET, "name": "eve", "token": "short" });
     let response = admin_request(cluster, "POST", "/v1/cluster/claim", None, short).await;
     assert_refused(&response, 400, "invalid_request");

@@ -133,6 +133,9 @@ type UnfoldStep = Option<(Result<Bytes, PeerError>, Option<Streaming<Chunk>>)>;
 async fn next_chunk(incoming: Option<Streaming<Chunk>>) -> UnfoldStep {
     let mut incoming = incoming?;
     match incoming.message().await {
+        Ok(Some(Chunk { kind: Some(Kind::Rows(rows)) })) if rows.len() > CHUNK_BYTES_MAX => {
+            Some((Err(PeerError::refused(code::TOO_LARGE)), None))
+        }
         Ok(Some(Chunk { kind: Some(Kind::Rows(rows)) })) => Some((Ok(rows), Some(incoming))),
         Ok(Some(Chunk { kind: Some(Kind::End(_)) })) => None,
         Ok(Some(_)) => Some((Err(PeerError::refused(code::MALFORMED)), None)),

@@ -174,6 +174,11 @@ impl LaneConnection {
         if self.peer.record_status(self.lane, failure.clone()) {
             match failure {
                 None => tracing::info!(peer, lane, "peer connection is up"),
+                Some(failure @ PeerConnectionError::IncompatibleVersion) => {
+                    if self.lane == Lane::Raft {
+                        tracing::error!(peer, %failure, "cannot connect to a peer");
+                    }
+                }
                 Some(failure) => tracing::info!(peer, lane, %failure, "peer connection is down"),
             }
         }
@@ -216,6 +221,9 @@ impl LaneConnection {
         let opened =
             service::open_lane(channel.clone(), self.lane, own_incarnation, requests).await;
         let (responses, peer_incarnation) = opened.map_err(|status| {
+            if status.code() == tonic::Code::Unimplemented {
+                return PeerConnectionError::IncompatibleVersion;
+            }
             let rejection =
                 NodeRejection::from_code(status.message()).map(PeerConnectionError::from);
             rejection.unwrap_or_else(|| classify_error(&status))

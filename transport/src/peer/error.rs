@@ -26,6 +26,12 @@ pub mod code {
     pub const DUPLICATE: &str = "double";
 }
 
+/// What the operator is told when a node of version 0.1 meets a later one (decision 0092).
+pub const UPGRADE_FROM_0_1: &str = "Synod 0.1 cannot run in one cluster with a later version. \
+    To upgrade: (1) on version 0.1, run `synod backup now` and check the backup with \
+    `synod backup verify`; (2) stop all nodes; (3) install the new version on all of them; \
+    (4) start all nodes. The only way back is to restore that backup";
+
 /// An error from a call to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
@@ -112,6 +118,9 @@ pub enum PeerConnectionError {
     /// Nothing was received for too long.
     #[error("the peer stopped responding")]
     Unresponsive,
+    /// The peer lacks this version of the gRPC service.
+    #[error("the peer runs version 0.1. {UPGRADE_FROM_0_1}")]
+    IncompatibleVersion,
     /// The peer rejected this node.
     #[error(transparent)]
     Rejected(#[from] NodeRejection),

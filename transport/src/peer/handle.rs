@@ -25,7 +25,7 @@ use super::{
         FRAME_BYTES_MAX, HANDSHAKES_MAX, PING_INTERVAL, PING_TIMEOUT, TRANSFERS_MAX, WINDOW_BYTES,
     },
     registry::{Peer, PeerRegistry},
-    service::PeerService,
+    service,
 };
 
 /// Maximum wait for peers to accept this node. It exceeds the duplicate grace period, so a
@@ -386,7 +386,7 @@ async fn serve_connections(
         .max_concurrent_streams(streams)
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
-        .add_service(PeerService { inbound })
+        .add_routes(service::routes(inbound))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.cancelled_owned())
         .await;
     if let Err(error) = served {

@@ -17,8 +17,6 @@ pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 pub(super) const BATCH_DECODE_MAX: usize = PACKET_BYTES_MAX + BATCH_BYTES_MAX + CALLS_MAX * 32;
 /// Size of one chunk of a bulk transfer.
 pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// tonic's decoding limit for a chunk.
-pub(super) const CHUNK_DECODE_MAX: usize = CHUNK_BYTES_MAX + 64;
 /// Concurrent bulk transfers from one peer. A restarted node receives its snapshots a few at a
 /// time.
 pub(super) const TRANSFERS_MAX: usize = 8;
@@ -61,4 +59,4 @@ pub(super) const LIVENESS_EVENTS_MAX: usize = 1024;
 const _: () =
     assert!(PACKET_BYTES_MAX <= QUEUED_BYTES_MAX, "the largest call fits in an empty queue");
 const _: () = assert!(BATCH_BYTES_MAX <= WINDOW_BYTES as usize, "a batch fits the window");
-const _: () = assert!(CHUNK_DECODE_MAX <= BULK_WINDOW_BYTES as usize, "a chunk fits its window");
+const _: () = assert!(CHUNK_BYTES_MAX < BULK_WINDOW_BYTES as usize, "a chunk fits its window");

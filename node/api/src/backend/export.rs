@@ -141,7 +141,7 @@ impl Export {
         let blocked = shards.blocked_users(user).await?;
         lines.extend(blocked.iter().map(|other| ExportLine::Block { user_id: other.into() }));
         let reports =
-            shards.query_with(Recency::Linearizable, ReadOwnReports(user.clone())).await?;
+            shards.query_with(Recency::Linearizable, ReadOwnReports { user: user.clone() }).await?;
         lines.extend(reports.into_iter().map(|(number, message, reason, at)| ExportLine::Report {
             id: number.to_string(),
             canonical_id: message.into(),
@@ -156,7 +156,7 @@ impl Export {
         let mut next = Some(ChangeNumber(0));
         while let Some(after) = next {
             tokio::task::yield_now().await;
-            let (changes, last) = self
+            let OwnChanges { changes, last } = self
                 .state
                 .shards
                 .query(ReadOwnChanges { id, user: self.user.clone(), after })
@@ -181,7 +181,8 @@ impl Export {
     }
 
     async fn write_files(&mut self, ids: &[AssetId]) -> Result<(), Problem> {
-        let assets = read_keys(&self.state.shards, Recency::Linearizable, &ReadAssets, ids).await?;
+        let assets =
+            read_keys(&self.state.shards, Recency::Linearizable, &ReadAssets {}, ids).await?;
         for (id, asset) in ids.iter().zip(assets) {
             let Some(asset) = asset else { continue };
             let file = ExportLine::File {
@@ -236,11 +237,18 @@ pub(crate) struct ReadOwnChanges {
     after: ChangeNumber,
 }
 
+/// The answer to [`ReadOwnChanges`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OwnChanges {
+    changes: Vec<Change>,
+    /// The last change that was read, if any.
+    last: Option<ChangeNumber>,
+}
+
 impl Query for ReadOwnChanges {
     const NAME: &'static str = "exported_changes";
     const IS_BACKGROUND: bool = true;
-    /// With the page's last change, unless it is empty.
-    type Output = (Vec<Change>, Option<ChangeNumber>);
+    type Output = OwnChanges;
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -250,13 +258,15 @@ impl Query for ReadOwnChanges {
         let mut page = read_change_page(shard, self.id, self.after, CHANGES_PER_PAGE)?;
         let last = page.last().map(|last| last.number);
         page.retain(|change| change.by == self.user);
-        Ok((page, last))
+        Ok(OwnChanges { changes: page, last })
     }
 }
 
 /// Reads the number, message, reason and time of each open report of a user.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ReadOwnReports(UserId);
+pub(crate) struct ReadOwnReports {
+    user: UserId,
+}
 
 impl Query for ReadOwnReports {
     const NAME: &'static str = "exported_reports";
@@ -269,7 +279,7 @@ impl Query for ReadOwnReports {
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let mut own = Vec::new();
-        for number in shard.open_reports(&self.0)?.into_values() {
+        for number in shard.open_reports(&self.user)?.into_values() {
             let found = shard.reports(number - 1, 1)?.pop().filter(|(its, ..)| *its == number);
             own.extend(found.map(|(_, report, at)| (number, report.message, report.reason, at)));
         }
@@ -279,7 +289,7 @@ impl Query for ReadOwnReports {
 
 /// Reads the record of an asset.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadAssets;
+pub(crate) struct ReadAssets {}
 
 impl KeyRead for ReadAssets {
     const NAME: &'static str = "exported_assets";

@@ -51,7 +51,7 @@ pub(crate) async fn list(
     ApiQuery(query): ApiQuery<UserListQuery>,
 ) -> Result<Json<GroupPage>, ApiError> {
     let (ids, next) = IdSearch::new(IdKind::Group, query)?.find_page(&state.shards).await?;
-    let groups = read_keys(&state.shards, Recency::Monotonic, &ReadGroupSummary, &ids).await?;
+    let groups = read_keys(&state.shards, Recency::Monotonic, &ReadGroupSummary {}, &ids).await?;
     Ok(Json(GroupPage { groups: groups.into_iter().flatten().collect(), next }))
 }
 
@@ -280,7 +280,8 @@ impl ApiState {
         let id = ConversationId::group(group);
         let by = UserId::from(group);
         let ids = slice::from_ref(&by);
-        let found = read_keys(&self.shards, Recency::Linearizable, &ReadGroupSummary, ids).await?;
+        let found =
+            read_keys(&self.shards, Recency::Linearizable, &ReadGroupSummary {}, ids).await?;
         found.into_iter().flatten().next().ok_or(Refusal::NoSuchConversation)?;
         self.audit(backend, format!("{act} group {group}")).await?;
         if let Command::RemoveMember { member, .. } = command {
@@ -293,7 +294,7 @@ impl ApiState {
 
 /// Reads what a list shows of a group, unless it is deleted.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadGroupSummary;
+pub(crate) struct ReadGroupSummary {}
 
 impl KeyRead for ReadGroupSummary {
     const NAME: &'static str = "group_summaries";

@@ -159,7 +159,7 @@ impl<'a> Import<'a> {
         let state = self.state;
         let lines = std::mem::take(&mut self.users);
         let ids: Vec<UserId> = lines.iter().map(|(_, user, _)| user.clone()).collect();
-        let owners = read_keys(&state.shards, Recency::Linearizable, &ReadName, &ids).await?;
+        let owners = read_keys(&state.shards, Recency::Linearizable, &ReadName {}, &ids).await?;
         let issuer = state.authenticator.issuers.application();
         let mut seen = BTreeSet::new();
         let mut new = Vec::new();
@@ -203,7 +203,7 @@ impl<'a> Import<'a> {
         let state = self.state;
         let id = ConversationId::group(&line.group);
         let ids = [UserId::from(&line.group)];
-        match read_keys(&state.shards, Recency::Linearizable, &ReadName, &ids).await?.pop() {
+        match read_keys(&state.shards, Recency::Linearizable, &ReadName {}, &ids).await?.pop() {
             Some(NameOwner::Group) => {
                 state.check_existing_group(&line).await?;
                 self.counts.skipped += 1;
@@ -318,7 +318,7 @@ impl NameOwner {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct ReadName;
+struct ReadName {}
 
 impl KeyRead for ReadName {
     const NAME: &'static str = "import_names";

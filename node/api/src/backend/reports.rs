@@ -196,7 +196,9 @@ impl ApiState {
         after: u64,
         limit: usize,
     ) -> Result<(Vec<StoredReport>, bool), Problem> {
-        self.shards.query_with(Recency::Linearizable, ReadReports { after, limit }).await
+        let page =
+            self.shards.query_with(Recency::Linearizable, ReadReports { after, limit }).await?;
+        Ok((page.reports, page.has_more))
     }
 
     async fn read_report(&self, number: u64) -> Result<Option<Report>, Problem> {
@@ -240,7 +242,7 @@ impl ApiState {
         (reason, claimed): (String, String),
     ) -> Result<Report, Problem> {
         let query = ReadReportedMessage { reporter: reporter.clone(), id };
-        let (Message { sender, mut body, .. }, patch) =
+        let PatchedMessage { message: Message { sender, mut body, .. }, patch } =
             self.shards.query_with(Recency::Linearizable, query).await?;
         patch.apply_to(&mut body);
         let unverified = body.encrypted.is_some();
@@ -310,11 +312,17 @@ pub(crate) struct ReadReports {
     limit: usize,
 }
 
+/// The answer to [`ReadReports`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredReports {
+    reports: Vec<StoredReport>,
+    has_more: bool,
+}
+
 impl Query for ReadReports {
     const NAME: &'static str = "reports";
     const IS_BACKGROUND: bool = true;
-    /// The reports, and whether there are more.
-    type Output = (Vec<StoredReport>, bool);
+    type Output = StoredReports;
 
     fn slot(&self) -> u16 {
         REPORTS_SLOT
@@ -329,7 +337,7 @@ impl Query for ReadReports {
             size.try_add(encoded_len(report) + escape_bytes(&report.text))
         });
         let has_more = reports.len() < count;
-        Ok((reports, has_more))
+        Ok(StoredReports { reports, has_more })
     }
 }
 
@@ -340,9 +348,16 @@ pub(crate) struct ReadReportedMessage {
     id: CanonicalId,
 }
 
+/// The answer to [`ReadReportedMessage`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PatchedMessage {
+    message: Message,
+    patch: MessagePatch,
+}
+
 impl Query for ReadReportedMessage {
     const NAME: &'static str = "reported_message";
-    type Output = (Message, MessagePatch);
+    type Output = PatchedMessage;
 
     fn slot(&self) -> u16 {
         self.id.conversation.slot()
@@ -363,6 +378,6 @@ impl Query for ReadReportedMessage {
             return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
         }
         let mut patches = visible.patches(shard, std::slice::from_ref(&message))?;
-        Ok((message, patches.remove(&seq).unwrap_or_default()))
+        Ok(PatchedMessage { message, patch: patches.remove(&seq).unwrap_or_default() })
     }
 }

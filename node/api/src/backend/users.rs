@@ -155,7 +155,7 @@ pub(crate) async fn list(
     ApiQuery(query): ApiQuery<UserListQuery>,
 ) -> Result<Json<UserPage>, ApiError> {
     let (ids, next) = IdSearch::new(IdKind::User, query)?.find_page(&state.shards).await?;
-    let accounts = read_keys(&state.shards, Recency::Monotonic, &ReadAccounts, &ids).await?;
+    let accounts = read_keys(&state.shards, Recency::Monotonic, &ReadAccounts {}, &ids).await?;
     let users = ids.iter().zip(accounts).filter_map(|(id, account)| Some(User::new(id, account?)));
     Ok(Json(UserPage { users: users.collect(), next }))
 }
@@ -182,11 +182,19 @@ pub(crate) struct IdSearch {
     slots: Range<u16>,
 }
 
+/// The answer to [`IdSearch`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FoundIds {
+    /// The ids found so far.
+    found: BTreeSet<UserId>,
+    /// The first slot that was not visited.
+    end: u16,
+}
+
 impl Query for IdSearch {
     const NAME: &'static str = "user_search";
     const IS_BACKGROUND: bool = true;
-    /// The ids found so far, and the first slot that was not visited.
-    type Output = (BTreeSet<UserId>, u16);
+    type Output = FoundIds;
 
     fn slot(&self) -> u16 {
         self.slots.start
@@ -198,7 +206,7 @@ impl Query for IdSearch {
         for slot in shard.occupied_slots(self.slots.start..end) {
             search.visit(shard, slot)?;
         }
-        Ok((search.found, end))
+        Ok(FoundIds { found: search.found, end })
     }
 }
 
@@ -246,7 +254,7 @@ impl IdSearch {
                 let is_local = shards.local_shard(start).is_some();
                 let step = if is_local { SLOTS_PER_LOCAL_STEP } else { SLOTS_PER_REMOTE_STEP };
                 self.slots = start..shard_end.min(start + step);
-                let (found, end) = shards.query(self.clone()).await?;
+                let FoundIds { found, end } = shards.query(self.clone()).await?;
                 if end <= start {
                     tracing::error!(slot = start, "a replica searched no slot for users");
                     return Err(Problem::from_code(ProblemCode::Internal));

@@ -112,7 +112,7 @@ pub(crate) async fn show(
     request_headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (user, _) = state.find_account(&user, &consistency).await?;
-    let image = state.shards.avatar(&user).await?.unwrap_or_default();
+    let image = state.shards.avatar(&user).await?.unwrap_or_default().into_vec();
     let Some(media_type) = media_type(&image) else {
         return Err(Problem::new(ProblemCode::NotFound, "this user has no avatar").into());
     };

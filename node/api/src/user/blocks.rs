@@ -127,7 +127,7 @@ impl ApiState {
         group: ConversationId,
     ) -> Result<(), Problem> {
         let others: Vec<UserId> = members.iter().filter(|member| *member != by).cloned().collect();
-        let read = ReadHasBlocked(by.clone());
+        let read = ReadHasBlocked { other: by.clone() };
         let have_blocked = read_keys(&self.shards, Recency::Linearizable, &read, &others).await?;
         let blocks = others.into_iter().zip(have_blocked);
         let blockers: Vec<UserId> =
@@ -142,7 +142,9 @@ impl ApiState {
 
 /// Reads whether a user has blocked this one.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadHasBlocked(pub(crate) UserId);
+pub(crate) struct ReadHasBlocked {
+    pub(crate) other: UserId,
+}
 
 impl KeyRead for ReadHasBlocked {
     const NAME: &'static str = "have_blocked";
@@ -152,10 +154,10 @@ impl KeyRead for ReadHasBlocked {
     type Value = bool;
 
     fn slot(&self, blocker: &UserId) -> u16 {
-        ConversationId::direct(blocker, &self.0).slot()
+        ConversationId::direct(blocker, &self.other).slot()
     }
 
     fn read(&self, replica: &ShardReader, blocker: &UserId) -> Result<bool, StoreError> {
-        replica.has_blocked(blocker, &self.0)
+        replica.has_blocked(blocker, &self.other)
     }
 }

@@ -392,7 +392,7 @@ impl ApiState {
     ) -> Result<Group, Problem> {
         let id = ConversationId::group(group);
         let query = ReadGroup { user, id };
-        let (Roster { head, members }, role, custom) =
+        let StoredGroup { roster: Roster { head, members }, role, custom } =
             self.shards.query_with(Recency::Linearizable, query).await?;
         let ConversationKind::Group { name, history, .. } = &head.kind else {
             return Err(Problem::from_code(ProblemCode::NoSuchConversation));
@@ -431,7 +431,7 @@ impl ApiState {
             _ => return problem,
         };
         // If a read fails, only the detail is less precise.
-        let read = ReadDepartures(id);
+        let read = ReadDepartures { id };
         let departures =
             read_keys(&self.shards, Recency::Linearizable, &read, users).await.unwrap_or_default();
         let member = users.iter().zip(departures).find_map(|(member, departure)| {
@@ -485,7 +485,7 @@ impl ApiState {
         recency: Recency,
         users: Vec<UserId>,
     ) -> Result<Vec<UserId>, Problem> {
-        let accounts = read_keys(&self.shards, recency, &ReadAccounts, &users).await?;
+        let accounts = read_keys(&self.shards, recency, &ReadAccounts {}, &users).await?;
         let mut missing = Vec::new();
         for (user, account) in users.into_iter().zip(accounts) {
             match account {
@@ -511,9 +511,17 @@ pub(crate) struct ReadGroup {
     id: ConversationId,
 }
 
+/// The answer to [`ReadGroup`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredGroup {
+    roster: Roster,
+    role: Option<Role>,
+    custom: Option<CustomData>,
+}
+
 impl Query for ReadGroup {
     const NAME: &'static str = "group_detail";
-    type Output = (Roster, Option<Role>, Option<CustomData>);
+    type Output = StoredGroup;
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -525,16 +533,18 @@ impl Query for ReadGroup {
         let custom = shard.group_custom(self.id)?;
         let roster = Roster { head, members: shard.members(self.id)? };
         // Check membership last, so that a removed caller sees nothing written after the removal.
-        let Some(user) = &self.user else { return Ok((roster, None, custom)) };
+        let Some(user) = &self.user else { return Ok(StoredGroup { roster, role: None, custom }) };
         let member = shard.member(self.id, user)?;
         let member = member.ok_or_else(|| Problem::from(chat::Refusal::NotAMember))?;
-        Ok((roster, Some(member.role), custom))
+        Ok(StoredGroup { roster, role: Some(member.role), custom })
     }
 }
 
 /// Reads why a user is not a member of this group.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadDepartures(ConversationId);
+pub(crate) struct ReadDepartures {
+    id: ConversationId,
+}
 
 impl KeyRead for ReadDepartures {
     const NAME: &'static str = "departures";
@@ -544,10 +554,10 @@ impl KeyRead for ReadDepartures {
     type Value = Departure;
 
     fn slot(&self, _user: &UserId) -> u16 {
-        self.0.slot()
+        self.id.slot()
     }
 
     fn read(&self, replica: &ShardReader, user: &UserId) -> Result<Departure, StoreError> {
-        replica.departure(self.0, user)
+        replica.departure(self.id, user)
     }
 }

@@ -149,7 +149,8 @@ pub(crate) async fn list_entries(
     let prefix = query.prefix.map(|prefix| parse_entry_id("prefix", &prefix)).transpose()?;
     let after = query.after.map(|after| parse_entry_id("after", &after)).transpose()?;
     let query = ReadBackupEntries { user: caller.user.clone(), prefix, after, limit };
-    let (key_id, page) = state.shards.query_with(Recency::Linearizable, query).await?;
+    let StoredEntries { key_id, page } =
+        state.shards.query_with(Recency::Linearizable, query).await?;
     let entries = page.entries.iter().map(|(id, data)| KeyBackupEntry {
         id: id.as_str().to_owned(),
         data: scalars::Base64(STANDARD.encode(data)),
@@ -234,10 +235,17 @@ pub(crate) struct ReadBackupEntries {
     limit: usize,
 }
 
+/// The answer to [`ReadBackupEntries`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredEntries {
+    key_id: chat::BackupKeyId,
+    page: BackupEntryPage,
+}
+
 impl Query for ReadBackupEntries {
     const NAME: &'static str = "key_backup_entries";
     const IS_BACKGROUND: bool = true;
-    type Output = (chat::BackupKeyId, BackupEntryPage);
+    type Output = StoredEntries;
 
     fn slot(&self) -> u16 {
         self.user.slot()
@@ -250,6 +258,6 @@ impl Query for ReadBackupEntries {
         let prefix = self.prefix.as_ref().map_or("", BackupEntryId::as_str);
         let after = self.after.as_ref();
         let page = shard.key_backup_entries(user, state.generation, prefix, after, self.limit)?;
-        Ok((backup.key_id, page))
+        Ok(StoredEntries { key_id: backup.key_id, page })
     }
 }

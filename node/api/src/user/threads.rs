@@ -55,7 +55,7 @@ pub(crate) async fn list(
     let user = caller.user;
     let limit = parse_limit(&limit)? as usize;
     let query = ReadThread { user: user.clone(), root, after: cursor.after_id, limit };
-    let (page, statuses, next) = state
+    let ThreadReplies { page, statuses, next } = state
         .history
         .read(&user, root.conversation, parse_consistency(&consistency), query)
         .await?;
@@ -75,11 +75,19 @@ pub(crate) struct ReadThread {
     limit: usize,
 }
 
+/// The answer to [`ReadThread`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ThreadReplies {
+    page: history::HistoryPage,
+    statuses: DeliveryStatuses,
+    /// The cursor of the next page.
+    next: Option<CanonicalId>,
+}
+
 impl Query for ReadThread {
     const NAME: &'static str = "thread_page";
     const IS_BACKGROUND: bool = true;
-    /// With the cursor of the next page.
-    type Output = (history::HistoryPage, DeliveryStatuses, Option<CanonicalId>);
+    type Output = ThreadReplies;
 
     fn slot(&self) -> u16 {
         self.root.conversation.slot()
@@ -118,6 +126,6 @@ impl Query for ReadThread {
         let last = page.messages.last().filter(|last| Some(&last.seq) != seqs.last());
         let next = last.map(chat::Message::canonical_id);
         let statuses = DeliveryStatuses::read(shard, &page.messages)?;
-        Ok((page, statuses, next))
+        Ok(ThreadReplies { page, statuses, next })
     }
 }

@@ -150,7 +150,8 @@ impl Candidates {
         caller: &UserId,
     ) -> Result<Vec<Profile>, Problem> {
         let ids: Vec<UserId> = self.ids.iter().cloned().collect();
-        let accounts = read_available(shards, Recency::Linearizable, &ReadAccounts, &ids).await?;
+        let accounts =
+            read_available(shards, Recency::Linearizable, &ReadAccounts {}, &ids).await?;
         self.unavailable |= accounts.iter().any(Option::is_none);
         let mut active = Vec::new();
         let mut profiles = Vec::new();
@@ -160,7 +161,7 @@ impl Candidates {
                 active.push(id);
             }
         }
-        let read = ReadHasBlocked(caller.clone());
+        let read = ReadHasBlocked { other: caller.clone() };
         let blocks = read_available(shards, Recency::Linearizable, &read, &active).await?;
         self.unavailable |= blocks.contains(&None);
         let visible = profiles.into_iter().zip(blocks).filter(|(_, block)| *block == Some(false));
@@ -200,7 +201,7 @@ async fn scan_shard(
         let step = start..slots.end.min(start + SLOTS_PER_STEP);
         let scan = ScanAccounts { pattern: pattern.clone(), slots: step, accounts_left };
         match shards.query(scan).await {
-            Ok((found, end, left)) if end > start => {
+            Ok(ScannedAccounts { found, end, accounts_left: left }) if end > start => {
                 candidates.merge(found);
                 start = end;
                 accounts_left = left;
@@ -224,11 +225,20 @@ pub(crate) struct ScanAccounts {
     accounts_left: usize,
 }
 
+/// The answer to [`ScanAccounts`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScannedAccounts {
+    found: Candidates,
+    /// The slot after this step.
+    end: u16,
+    /// How many accounts later steps may read.
+    accounts_left: usize,
+}
+
 impl Query for ScanAccounts {
     const NAME: &'static str = "scan_accounts";
     const IS_BACKGROUND: bool = true;
-    /// The matches, the slot after this step, and the accounts that later steps may read.
-    type Output = (Candidates, u16, usize);
+    type Output = ScannedAccounts;
 
     fn slot(&self) -> u16 {
         self.slots.start
@@ -243,7 +253,7 @@ impl Query for ScanAccounts {
             while let Some(id) = shard.first_user(slot, &from)? {
                 if accounts_left == 0 {
                     found.is_truncated = true;
-                    return Ok((found, end, 0));
+                    return Ok(ScannedAccounts { found, end, accounts_left: 0 });
                 }
                 from = just_after(&id);
                 accounts_left -= 1;
@@ -253,7 +263,7 @@ impl Query for ScanAccounts {
                 }
             }
         }
-        Ok((found, end, accounts_left))
+        Ok(ScannedAccounts { found, end, accounts_left })
     }
 }
 
@@ -287,7 +297,7 @@ mod tests {
 
         for (accounts_left, is_truncated) in [(1, true), (2, false)] {
             let scan = ScanAccounts { pattern: pattern.clone(), slots: 0..SLOTS, accounts_left };
-            let (found, ..) = state.shards.query(scan).await.expect("available");
+            let ScannedAccounts { found, .. } = state.shards.query(scan).await.expect("available");
             assert_eq!((found.ids.len(), found.is_truncated), (accounts_left, is_truncated));
         }
     }

@@ -45,7 +45,7 @@ impl ApiState {
 
 /// Reads a user's account.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadAccounts;
+pub(crate) struct ReadAccounts {}
 
 impl KeyRead for ReadAccounts {
     const NAME: &'static str = "accounts";

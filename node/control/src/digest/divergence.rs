@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The SHA-256 digest of a replica's state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct StateDigest(pub(crate) [u8; 32]);
+pub struct StateDigest(#[serde(with = "serde_bytes")] pub(crate) [u8; 32]);
 
 impl fmt::Display for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

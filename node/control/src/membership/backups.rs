@@ -40,7 +40,7 @@ pub trait LocalBackups: Send + Sync {
 }
 
 #[derive(Serialize, Deserialize)]
-struct BackupStateRequest;
+struct BackupStateRequest {}
 
 impl PeerRequest for BackupStateRequest {
     const NAME: &'static str = "backup_state";
@@ -59,7 +59,7 @@ impl MembershipController {
         if node == self.node {
             return Some(self.backups.state());
         }
-        self.peers.request(node, &BackupStateRequest, QUERY_TIMEOUT).await.ok()
+        self.peers.request(node, &BackupStateRequest {}, QUERY_TIMEOUT).await.ok()
     }
 
     /// Returns whether the reachable node `leaving` can go without taking the newest backup along.

@@ -45,10 +45,17 @@ struct RemovalProofRequest {
     group: u32,
 }
 
+/// The log position that proves a removal.
+#[derive(Serialize, Deserialize)]
+struct RemovalProof {
+    term: u64,
+    node: u64,
+    index: u64,
+}
+
 impl PeerRequest for RemovalProofRequest {
     const NAME: &'static str = "removal_proof";
-    /// The term, node and index of the position that proves it, if there is one.
-    type Response = Option<(u64, u64, u64)>;
+    type Response = Option<RemovalProof>;
 }
 
 /// Answers other nodes' requests for a proof.
@@ -58,7 +65,7 @@ pub(super) fn register_handler(handlers: &RpcHandlers, raft: Raft) {
         async move {
             let group = group?;
             let at = group.removal_position(from).await?;
-            Some((at.term, at.node, at.index))
+            Some(RemovalProof { term: at.term, node: at.node, index: at.index })
         }
     });
 }
@@ -175,7 +182,7 @@ impl ShardSupervisor {
         let request = RemovalProofRequest { group: id.0 };
         for &voter in config.replicas(id) {
             let response = peers.request(voter, &request, REQUEST_TIMEOUT).await;
-            if let Ok(Some((term, node, index))) = response {
+            if let Ok(Some(RemovalProof { term, node, index })) = response {
                 let removed_at = Position { term, node, index };
                 return self.raft.log_summary(id).is_covered_by(removed_at).then_some(removed_at);
             }

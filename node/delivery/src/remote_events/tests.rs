@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use raft::NodeId;
 use runtime::clock::SeededEntropy;
 use shard::read::history::MessageRange;
+use shard::routing::rpc;
 use shard::state::{Audience, ShardEvent};
 use shard::testing::{FakeCluster, user};
 use tokio::time::{sleep, timeout};
@@ -70,8 +71,7 @@ impl Topology for Arc<FakeTopology> {
                 sleep(wait).await;
                 return None;
             }
-            let encoded = postcard::to_stdvec(&response).expect("the response is encodable");
-            postcard::from_bytes(&encoded).expect("the response is decodable")
+            rpc::decode(&rpc::encode(&response)).expect("the response is decodable")
         })
     }
 }

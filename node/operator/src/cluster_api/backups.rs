@@ -24,11 +24,12 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Asks a node for its backups.
 #[derive(Serialize, Deserialize)]
-struct ListRequest;
+struct ListRequest {}
 
 impl PeerRequest for ListRequest {
     const NAME: &'static str = "backup_list";
-    /// [`NodeBackups`] as JSON, since postcard cannot encode it; `None` if the listing failed.
+    /// [`NodeBackups`] as the JSON of the cluster API, whose compatibility rules it follows. `None`
+    /// if the listing failed.
     type Response = Option<String>;
 }
 
@@ -83,7 +84,7 @@ pub(super) async fn list_of_node(
     if id.0 == admin.api.node {
         return Ok(Json(own_backups(&admin).await?));
     }
-    let answer = admin.peers.request(id, &ListRequest, LIST_TIMEOUT).await.ok().flatten();
+    let answer = admin.peers.request(id, &ListRequest {}, LIST_TIMEOUT).await.ok().flatten();
     let backups = answer.and_then(|json| proto::json::from_str::<NodeBackups>(&json).ok());
     let detail = format!("node {} did not list its backups; check that it runs, and its log", id.0);
     backups.map(Json).ok_or_else(|| Problem::new(ProblemCode::Unavailable, detail).into())

@@ -22,7 +22,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes a node accept messages although its disk is almost full.
 #[derive(Serialize, Deserialize)]
-struct ReleaseReserve;
+struct ReleaseReserve {}
 
 impl PeerRequest for ReleaseReserve {
     const NAME: &'static str = "release_reserve";
@@ -88,7 +88,7 @@ async fn release(admin: &AdminState, node: NodeId) -> Result<(), Problem> {
         admin.raft.release_reserve();
         return Ok(());
     }
-    admin.peers.request(node, &ReleaseReserve, RELEASE_TIMEOUT).await.map_err(|error| {
+    admin.peers.request(node, &ReleaseReserve {}, RELEASE_TIMEOUT).await.map_err(|error| {
         let detail = format!("node {node} did not confirm releasing its reserve: {error}");
         Problem::new(ProblemCode::Unavailable, detail)
     })

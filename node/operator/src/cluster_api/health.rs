@@ -20,7 +20,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Asks a node for its report.
 #[derive(Serialize, Deserialize)]
-struct ReportRequest;
+struct ReportRequest {}
 
 impl PeerRequest for ReportRequest {
     const NAME: &'static str = "node_report";
@@ -68,7 +68,7 @@ async fn fetch_report(admin: &AdminState, node: NodeId) -> Option<NodeReport> {
     if !admin.peers.is_alive(node.0) {
         return None;
     }
-    admin.peers.request(node, &ReportRequest, REPORT_TIMEOUT).await.ok()
+    admin.peers.request(node, &ReportRequest {}, REPORT_TIMEOUT).await.ok()
 }
 
 fn own_report(admin: &AdminState) -> NodeReport {

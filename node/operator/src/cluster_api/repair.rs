@@ -25,7 +25,7 @@ use super::{AdminState, Operator, outcomes};
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
-struct SurveyRequest;
+struct SurveyRequest {}
 
 impl PeerRequest for SurveyRequest {
     const NAME: &'static str = "repair_survey";
@@ -131,7 +131,7 @@ async fn survey_nodes(
     let ask = async |node: NodeId| match node.0 == admin.api.node {
         true => Some((node, own_survey(admin).await)),
         false => {
-            Some((node, admin.peers.request(node, &SurveyRequest, SURVEY_TIMEOUT).await.ok()?))
+            Some((node, admin.peers.request(node, &SurveyRequest {}, SURVEY_TIMEOUT).await.ok()?))
         }
     };
     let mut requests = Vec::new();

@@ -148,7 +148,7 @@ impl Driver {
             }
         }
         let context = Arc::clone(&self.context);
-        let read = ReadChannelPositions(identity);
+        let read = ReadChannelPositions { identity };
         self.should_yield |=
             readable.iter().any(|(id, ())| context.shards.local_shard(id.slot()).is_none());
         let positions =
@@ -169,7 +169,8 @@ impl Driver {
 
     pub(super) async fn read_watermarks(&mut self, id: ConversationId) {
         let shards = self.context.shards.clone();
-        if let Some(Some(watermarks)) = self.read(id.slot(), shards.query(ReadWatermarks(id))).await
+        if let Some(Some(watermarks)) =
+            self.read(id.slot(), shards.query(ReadWatermarks { id })).await
         {
             self.session.handle_watermarks(id, &watermarks);
         }

@@ -24,7 +24,7 @@ use crate::protocol::StatusUpdate;
 use crate::reads::batch::{READ_TIMEOUT, read_conversations};
 use crate::reads::{OwnMessages, ReadOwnMessages, read_sender_view};
 use crate::send::acknowledged_status;
-use crate::status_resend::{self, NewestConfirmed, ReadMissedStatus};
+use crate::status_resend::{self, NewestConfirmed, ReadMissedStatus, StatusChanges};
 
 /// The cost of reading a conversation and its members, counted in messages.
 const CONVERSATION_READ_COST: usize = 8;
@@ -74,7 +74,9 @@ impl Driver {
         let mut missed = Vec::new();
         let mut untracked = Vec::new();
         for id in conversations {
-            let Some((affected, is_tracked)) = outputs.remove(&id) else { continue };
+            let Some(StatusChanges { affected, is_tracked }) = outputs.remove(&id) else {
+                continue;
+            };
             missed.extend((!affected.is_empty()).then_some((id, affected)));
             // The record may be incomplete, for example after the replica installed a snapshot.
             untracked.extend((!is_tracked).then(|| (id, self.session.last_seq(id))));

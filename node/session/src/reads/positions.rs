@@ -140,7 +140,7 @@ pub(crate) async fn is_tracked(
 
 /// Reads the last seq of a conversation, if it exists.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadLastSeqs;
+pub(crate) struct ReadLastSeqs {}
 
 impl ConversationRead for ReadLastSeqs {
     const NAME: &'static str = "session_last_seqs";
@@ -218,7 +218,9 @@ impl ConversationRead for ReadPositions {
 
 /// Reads a device's position in a channel. Returns `None` if the user is not a member.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReadChannelPositions(pub(crate) Identity);
+pub(crate) struct ReadChannelPositions {
+    pub(crate) identity: Identity,
+}
 
 impl ConversationRead for ReadChannelPositions {
     const NAME: &'static str = "session_channel_positions";
@@ -232,10 +234,11 @@ impl ConversationRead for ReadChannelPositions {
         id: ConversationId,
         _input: &(),
     ) -> Result<Option<DevicePosition>, StoreError> {
-        let Some((mut position, _)) = position(shard, &self.0, id, DeviceStart::default())? else {
+        let Some((mut position, _)) = position(shard, &self.identity, id, DeviceStart::default())?
+        else {
             return Ok(None);
         };
-        let user = &self.0.user;
+        let user = &self.identity.user;
         let Some(view) = shard.view(id, &[user])? else { return Ok(None) };
         let Some(news_after) = view.news_after(user) else { return Ok(None) };
         let read = view.user_progress(user).read.max(news_after);

@@ -136,7 +136,7 @@ impl Policies {
         id: ConversationId,
         user: &UserId,
     ) -> Result<bool, Problem> {
-        let mut owners = self.shards.query(ReadOwners(id)).await?;
+        let mut owners = self.shards.query(ReadOwners { id }).await?;
         owners.retain(|owner| owner != user);
         if owners.len() > SUCCESSORS_MAX {
             return Ok(false);
@@ -279,7 +279,7 @@ impl Policies {
         let (ones, others) = try_join(self.groups_of(one), self.groups_of(other)).await?;
         let shared: Vec<ConversationId> = ones.intersection(&others).copied().collect();
         // A conversation list may still name a group that its user has left.
-        let read = AreBothMembers(one.clone(), other.clone());
+        let read = AreBothMembers { one: one.clone(), other: other.clone() };
         // The first group usually decides, so the other groups' shards are not needed.
         let (first, rest) = shared.split_at(shared.len().min(1));
         // A shard that does not answer is an error only if no other has a shared group.

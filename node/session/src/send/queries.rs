@@ -119,18 +119,20 @@ impl Query for HasReacted {
 
 /// Reads the owners of a group.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReadOwners(pub(super) ConversationId);
+pub(super) struct ReadOwners {
+    pub(super) id: ConversationId,
+}
 
 impl Query for ReadOwners {
     const NAME: &'static str = "send_owners";
     type Output = Vec<UserId>;
 
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.id.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Vec<UserId>, QueryError> {
-        let members = shard.members(self.0)?.into_iter();
+        let members = shard.members(self.id)?.into_iter();
         Ok(members.filter(|(_, member)| member.role == Role::Owner).map(|(user, _)| user).collect())
     }
 }
@@ -165,7 +167,10 @@ impl Query for ReadStatus {
 
 /// Reads whether both users are members of a group that is not a channel.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct AreBothMembers(pub(super) UserId, pub(super) UserId);
+pub(super) struct AreBothMembers {
+    pub(super) one: UserId,
+    pub(super) other: UserId,
+}
 
 impl KeyRead for AreBothMembers {
     const NAME: &'static str = "send_are_both_members";
@@ -179,6 +184,7 @@ impl KeyRead for AreBothMembers {
     }
 
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<bool, StoreError> {
-        Ok(is_contact_group(replica, *id, &self.0)? && replica.member(*id, &self.1)?.is_some())
+        Ok(is_contact_group(replica, *id, &self.one)?
+            && replica.member(*id, &self.other)?.is_some())
     }
 }

@@ -312,7 +312,7 @@ impl ConversationLists {
         &self,
         user: &UserId,
     ) -> Result<BTreeMap<ConversationId, Seq>, Problem> {
-        let list = self.shards.query(ReadUserList(user.clone())).await?;
+        let list = self.shards.query(ReadUserList { user: user.clone() }).await?;
         let ids: Vec<ConversationId> = list.entries.iter().map(|entry| entry.id).collect();
         let is_only_device = !list.has_session;
         let read = ReadInitialCursor { user: user.clone(), is_only_device };
@@ -375,7 +375,7 @@ impl ConversationLists {
         let read = CountList { since: Timestamp(self.clock.now().0.saturating_sub(DAY_MS)) };
         let counts = read_keys(&self.shards, Recency::Monotonic, &read, &uncached).await?;
         let counted_at = Instant::now();
-        for (user, (conversations, new_groups)) in uncached.into_iter().zip(counts) {
+        for (user, ListCounts { conversations, new_groups }) in uncached.into_iter().zip(counts) {
             sizes.push((user, ListSize { conversations, new_groups, counted_at }));
         }
         Ok(sizes)
@@ -423,22 +423,32 @@ struct CountList {
     since: Timestamp,
 }
 
+/// The answer to [`CountList`].
+#[derive(Serialize, Deserialize)]
+struct ListCounts {
+    conversations: usize,
+    new_groups: usize,
+}
+
 impl KeyRead for CountList {
     const NAME: &'static str = "list_sizes";
     const IS_BACKGROUND: bool = true;
     const KEYS_PER_YIELD: usize = 2;
     const KEYS_PER_QUERY: usize = 16;
     type Key = UserId;
-    type Value = (usize, usize);
+    type Value = ListCounts;
 
     fn slot(&self, user: &UserId) -> u16 {
         user.slot()
     }
 
-    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<(usize, usize), StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<ListCounts, StoreError> {
         let entries = replica.list_entries(user)?;
         let groups = entries.iter().filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
-        Ok((entries.len(), groups.filter(|(_, entry)| entry.at > self.since).count()))
+        Ok(ListCounts {
+            conversations: entries.len(),
+            new_groups: groups.filter(|(_, entry)| entry.at > self.since).count(),
+        })
     }
 }
 

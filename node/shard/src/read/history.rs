@@ -400,7 +400,8 @@ impl HistoryReader {
             bytes_max: query.bytes_max,
             with_statuses,
         };
-        self.read(user, id, query.consistency, read).await
+        let found = self.read(user, id, query.consistency, read).await?;
+        Ok((found.page, found.statuses))
     }
 
     /// Returns up to `limit` changes after `after` that `user` may see, and the cursor for the next
@@ -416,7 +417,9 @@ impl HistoryReader {
         (after, limit): (ChangeNumber, usize),
         consistency: Consistency,
     ) -> Result<(Vec<Change>, Option<ChangeNumber>), Problem> {
-        self.read(user, id, consistency, ReadChanges { user: user.clone(), id, after, limit }).await
+        let read = ReadChanges { user: user.clone(), id, after, limit };
+        let page = self.read(user, id, consistency, read).await?;
+        Ok((page.changes, page.next))
     }
 
     /// Runs [`visible_history`] at `consistency`.

@@ -121,28 +121,30 @@ impl Query for CheckSession {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ReadProfile(UserId);
+struct ReadProfile {
+    user: UserId,
+}
 
 impl Query for ReadProfile {
     const NAME: &'static str = "profile";
     type Output = Profile;
 
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.user.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Profile, QueryError> {
-        let account = shard.user(&self.0)?;
+        let account = shard.user(&self.user)?;
         let state = account.as_ref().map(|account| account.state);
         let (display_name, issuer_name) =
             account.map(|account| (account.display_name, account.issuer_name)).unwrap_or_default();
-        let mut devices = shard.devices(&self.0)?;
+        let mut devices = shard.devices(&self.user)?;
         for (_, device) in &mut devices {
             device.start_seqs.clear();
             device.key_package.clear();
         }
-        let hide_read = shard.settings(&self.0)?.hide_read;
-        let used_bytes = shard.storage(&self.0)?.total();
+        let hide_read = shard.settings(&self.user)?.hide_read;
+        let used_bytes = shard.storage(&self.user)?.total();
         Ok(Profile { state, display_name, issuer_name, devices, hide_read, used_bytes })
     }
 }
@@ -336,7 +338,7 @@ impl Profiles {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
         loop {
             let asked_at = Instant::now();
-            let query = ReadProfile(user.clone());
+            let query = ReadProfile { user: user.clone() };
             let problem = match self.shards.query_with(Recency::Linearizable, query).await {
                 Ok(profile) => {
                     let mut entry = entry.lock();

@@ -42,6 +42,7 @@ impl Reference {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ListReferences {
     slot: u16,
+    #[serde(with = "serde_bytes")]
     from: Vec<u8>,
 }
 
@@ -52,11 +53,19 @@ impl ListReferences {
     }
 }
 
+/// The answer to [`ListReferences`].
+#[derive(Serialize, Deserialize)]
+pub struct ReferencePage {
+    /// The references that were found.
+    pub references: Vec<Reference>,
+    /// The query for the next page.
+    pub next: Option<ListReferences>,
+}
+
 impl Query for ListReferences {
     const NAME: &'static str = "list_references";
     const IS_BACKGROUND: bool = true;
-    /// The references, and the query for the next page.
-    type Output = (Vec<Reference>, Option<Self>);
+    type Output = ReferencePage;
 
     fn slot(&self) -> u16 {
         self.slot
@@ -69,7 +78,7 @@ impl Query for ListReferences {
         for _ in 0..PAGE_ROWS {
             let rest = KeyRange::new(from, keys::slot_range(end, end).end);
             let Some((key, value)) = shard.tables.scan(rest, Direction::Ascending, 1)?.pop() else {
-                return Ok((found, Self::from_slot(end)));
+                return Ok(ReferencePage { references: found, next: Self::from_slot(end) });
             };
             let parsed = keys::parse(&key).map_err(corrupt_row)?;
             from = match parsed {
@@ -85,7 +94,7 @@ impl Query for ListReferences {
             }
         }
         let slot = u16::from_be_bytes([from[0], from[1]]);
-        Ok((found, Some(Self { slot, from: from.into() })))
+        Ok(ReferencePage { references: found, next: Some(Self { slot, from: from.into() }) })
     }
 }
 

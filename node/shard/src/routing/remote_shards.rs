@@ -48,6 +48,9 @@ pub(crate) struct RequestHeader {
     pub(crate) min_index: u64,
     /// Whether to run a read barrier first.
     pub(crate) read_barrier: bool,
+    #[cfg(feature = "testing")]
+    #[serde(skip_deserializing, skip_serializing_if = "rpc::SimulatedField::is_absent")]
+    simulated: rpc::SimulatedField,
 }
 
 /// Precedes an encoded result.
@@ -209,7 +212,14 @@ impl RemoteShards {
         }
         let is_ignored = planted::bug(planted::Bug::MinIndexIgnored);
         let min_index = if is_ignored { 0 } else { self.local.min_index(group) };
-        let header = RequestHeader { slot, group: group.0, min_index, read_barrier };
+        let header = RequestHeader {
+            slot,
+            group: group.0,
+            min_index,
+            read_barrier,
+            #[cfg(feature = "testing")]
+            simulated: Default::default(),
+        };
         let request = [rpc::encode(&header), (read.encode)()].concat().into();
         let response = tokio::select! {
             biased;
@@ -228,8 +238,8 @@ impl RemoteShards {
                 return Ok(None);
             }
         };
-        let Ok((ResponseHeader::Served { group: served, slots, index, cpu_time }, result)) =
-            postcard::take_from_bytes(&response)
+        let Some((ResponseHeader::Served { group: served, slots, index, cpu_time }, result)) =
+            rpc::decode_prefix(&response)
         else {
             self.skip_source(group, node);
             return Ok(None);

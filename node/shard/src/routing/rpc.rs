@@ -1,10 +1,21 @@
-//! Typed requests between nodes. A request and its response are serde types, encoded with postcard
-//! and sent on the forward lane.
+//! Typed requests between nodes. A request and its response are serde types, encoded as CBOR
+//! (RFC 8949) with the names of their fields and variants, and sent on the forward lane.
 //!
-//! The encoding is not self-describing. Once a release has used a request's name, a change to its
-//! types needs a new name, which senders use from the next feature level on.
+//! Two releases run together during an upgrade, so these types, and all that they contain, may
+//! change only as follows (`docs/decisions/0092-peer-encoding.md`):
+//!
+//! * A struct may gain a field that is an `Option` or has `#[serde(default)]`. An older node drops
+//!   it, so a field that affects stored state or access also needs a feature level.
+//! * A new request or enum variant may be sent only from a new feature level on.
+//! * Any other change needs a request with a new name.
+//!
+//! The test `node/tests/peer_schema.rs` compares every registered request with its committed shape.
+
+#[cfg(any(test, feature = "testing"))]
+pub mod schema;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +29,9 @@ use serde::de::DeserializeOwned;
 use transport::peer::{PeerError, code};
 
 use super::peers::{NOT_READY, PeerClient};
+
+/// Enough for most requests, so that their buffer need not grow.
+const INITIAL_BUFFER_BYTES: usize = 256;
 
 /// A request to one node. The request and its response must each be smaller than 8 MiB encoded.
 pub trait PeerRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
@@ -44,6 +58,8 @@ impl RpcHandlers {
     ) where
         F: Future<Output = R::Response> + Send + 'static,
     {
+        #[cfg(feature = "testing")]
+        schema::record::<R, R::Response>(R::NAME);
         self.register_encoded(R::NAME, move |from, body| match decode(&body) {
             Some(request) => handler(from, request).map(|response| Ok(encode(&response))).boxed(),
             None => refuse(code::MALFORMED),
@@ -104,18 +120,53 @@ pub(crate) fn refuse(code: &str) -> ResponseFuture {
 
 /// Encodes a request or a response.
 pub fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("every sequence in a request has a known length").into()
+    let mut serializer = minicbor_serde::Serializer::new(Vec::with_capacity(INITIAL_BUFFER_BYTES));
+    value.serialize(&mut serializer).expect("CBOR can encode every serde type");
+    serializer.into_encoder().into_writer().into()
 }
 
-/// Returns the size of `value` in a request or a response.
+/// Returns the size of `value` in a request or a response, in bytes.
 pub fn encoded_len(value: &impl Serialize) -> usize {
-    postcard::experimental::serialized_size(value)
-        .expect("every sequence in a request has a known length")
+    let mut serializer = minicbor_serde::Serializer::new(ByteCounter(0));
+    value.serialize(&mut serializer).expect("CBOR can encode every serde type");
+    serializer.encoder().writer().0
 }
 
-/// Returns `None` if `bytes` is not an encoded `T`.
+struct ByteCounter(usize);
+
+impl minicbor::encode::Write for ByteCounter {
+    type Error = Infallible;
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
+        self.0 += bytes.len();
+        Ok(())
+    }
+}
+
+/// Returns `None` if `bytes` is not an encoded `T`. Skips the fields that `T` does not have.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    postcard::from_bytes(bytes).ok()
+    decode_prefix(bytes).map(|(value, _)| value)
+}
+
+/// Like [`decode`], and also returns the bytes after the value.
+pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
+    let mut deserializer = minicbor_serde::Deserializer::new(bytes);
+    let value = T::deserialize(&mut deserializer).ok()?;
+    Some((value, bytes.get(deserializer.decoder().position()..)?))
+}
+
+/// A field that only the [simulated next release](runtime::upgrade::simulated_release) sends. With
+/// `#[serde(skip_deserializing)]`, it is unknown to every receiver.
+#[cfg(feature = "testing")]
+#[derive(Clone, Copy, Default, Serialize)]
+pub(crate) struct SimulatedField(bool);
+
+#[cfg(feature = "testing")]
+impl SimulatedField {
+    pub(crate) fn is_absent(&self) -> bool {
+        runtime::upgrade::simulated_release::level().is_none()
+    }
 }
 
 /// For `#[serde(with)]`: encodes [`Bytes`] with one copy, where a `Vec<u8>` takes a call per byte.
@@ -131,5 +182,71 @@ pub mod raw_bytes {
     /// Reads what [`serialize`] wrote.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Bytes, D::Error> {
         <&[u8]>::deserialize(input).map(Bytes::copy_from_slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::{
+        ChangeNumber, ConversationListEntry, CustomData, ListTarget, MetadataEdit, Timestamp,
+    };
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[test]
+    fn list_entries_with_one_more_field_are_read_in_both_directions() {
+        #[derive(Serialize, Deserialize)]
+        struct NextEntry {
+            to: ListTarget,
+            at: Timestamp,
+            joined: ChangeNumber,
+            #[serde(default)]
+            starred: bool,
+            muted: bool,
+            pinned: bool,
+            archived: bool,
+        }
+        let to = ListTarget::Group("team".parse().expect("a valid id"));
+        let entry = ConversationListEntry::new(to, Timestamp(7), ChangeNumber(3));
+        let entries = vec![ConversationListEntry { muted: true, ..entry.clone() }, entry];
+
+        let mut next: Vec<NextEntry> = decode(&encode(&entries)).expect("the field has a default");
+        assert!(next[0].muted && !next[0].starred);
+        next[1].starred = true;
+        assert_eq!(decode(&encode(&next)), Some(entries));
+    }
+
+    #[test]
+    fn edit_that_removes_custom_data_differs_from_one_that_keeps_it() {
+        for custom in [None, Some(None), Some(CustomData::parse("{}").ok())] {
+            let edit = MetadataEdit { custom, mentions: None };
+            assert_eq!(encoded_len(&edit), encode(&edit).len());
+            assert_eq!(decode(&encode(&edit)), Some(edit));
+        }
+    }
+
+    /// The schema describes types. This fails if the library starts to encode them differently.
+    #[test]
+    fn encoding_is_stable() {
+        #[derive(Serialize)]
+        enum Sample {
+            A,
+            B { c: Option<u16>, d: (), e: serde_bytes::ByteBuf },
+        }
+        let samples = vec![Sample::A, Sample::B { c: None, d: (), e: vec![7].into() }];
+        assert_eq!(&encode(&samples)[..], b"\x82\x61A\xa1\x61B\xa3\x61c\xf6\x61d\x80\x61e\x41\x07");
+    }
+
+    #[test]
+    fn hostile_nesting_and_lengths_exhaust_neither_stack_nor_memory() {
+        #[derive(Deserialize)]
+        struct Empty {}
+        let mut nested = b"\xa1\x61x".to_vec();
+        nested.resize(200_000, 0x81);
+        assert!(decode::<Empty>(&nested).is_none(), "the innermost list is cut off");
+        nested.push(0);
+        assert!(decode::<Empty>(&nested).is_some());
+        assert_eq!(decode::<Vec<u64>>(b"\x9b\x7f\xff\xff\xff\xff\xff\xff\xff"), None);
     }
 }

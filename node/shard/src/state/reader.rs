@@ -20,6 +20,7 @@ use chat::{
 use proto::DecodeError;
 use proto::keys;
 use proto::row::{self, Account, GroupInfo};
+use serde_bytes::ByteBuf;
 use store::StoreError;
 use store::tables::{Direction, KeyRange, Tables};
 
@@ -370,8 +371,8 @@ impl ShardReader {
     }
 
     /// Returns the image of a user's avatar.
-    pub fn avatar(&self, user: &UserId) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(self.tables.get(&keys::avatar(user))?.map(Vec::from))
+    pub fn avatar(&self, user: &UserId) -> Result<Option<ByteBuf>, StoreError> {
+        Ok(self.tables.get(&keys::avatar(user))?.map(ByteBuf::from))
     }
 
     /// Returns the least user id in `slot` that is `from` or sorts after it. Costs one seek.

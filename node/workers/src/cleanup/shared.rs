@@ -82,7 +82,7 @@ pub async fn erase_reactions(
     let mut next = Some(ChangeNumber(0));
     while let Some(after) = next {
         tokio::task::yield_now().await;
-        let (reactions, last) =
+        let FoundReactions { reactions, last } =
             shards.query(FindReactions { id, user: user.clone(), after }).await?;
         let wanted = reactions.into_iter().filter(|(seq, _)| message.is_none_or(|it| it == *seq));
         let erase =
@@ -127,11 +127,19 @@ struct FindReactions {
     after: ChangeNumber,
 }
 
+/// The answer to [`FindReactions`].
+#[derive(Serialize, Deserialize)]
+struct FoundReactions {
+    /// The message and the change of each reaction.
+    reactions: Vec<(Seq, ChangeNumber)>,
+    /// The last change that was read, if any.
+    last: Option<ChangeNumber>,
+}
+
 impl Query for FindReactions {
     const NAME: &'static str = "find_reactions";
     const IS_BACKGROUND: bool = true;
-    /// The message and the change of each reaction, and the page's last change unless it is empty.
-    type Output = (Vec<(Seq, ChangeNumber)>, Option<ChangeNumber>);
+    type Output = FoundReactions;
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -147,6 +155,9 @@ impl Query for FindReactions {
             }
             _ => None,
         });
-        Ok((reactions.collect(), page.last().map(|last| last.number)))
+        Ok(FoundReactions {
+            reactions: reactions.collect(),
+            last: page.last().map(|last| last.number),
+        })
     }
 }

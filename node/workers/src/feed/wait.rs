@@ -23,14 +23,16 @@ const REMOTE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Waits up to [`REMOTE_WAIT_MAX`] for a shard to have new events or to be split, and answers
 /// whether that has happened.
 #[derive(Serialize, Deserialize)]
-struct WaitForEvents(ShardFeed);
+struct WaitForEvents {
+    feed: ShardFeed,
+}
 
 impl ShardRequest for WaitForEvents {
     const NAME: &'static str = "wait_for_events";
     type Output = bool;
 
     fn target_slot(&self) -> u16 {
-        self.0.slots.start
+        self.feed.slots.start
     }
 }
 
@@ -39,7 +41,7 @@ impl EventFeed {
     pub fn register_waits(&self, server: &QueryServer) {
         let applied = self.applied.clone();
         server.register_with(move |request: WaitForEvents, shard| {
-            wait_at_replica(applied.clone(), shard, request.0)
+            wait_at_replica(applied.clone(), shard, request.feed)
         });
     }
 
@@ -69,8 +71,8 @@ impl EventFeed {
     }
 
     async fn wait_for_remote_change(&self, feed: ShardFeed) {
-        let request = WaitForEvents(feed);
-        let answer = |shard| wait_at_replica(self.applied.clone(), shard, request.0.clone());
+        let request = WaitForEvents { feed };
+        let answer = |shard| wait_at_replica(self.applied.clone(), shard, request.feed.clone());
         while let Ok(false) = self.shards.call(Recency::Monotonic, &request, answer).await {}
     }
 }

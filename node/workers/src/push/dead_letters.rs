@@ -54,7 +54,8 @@ pub async fn list_dead_letters(
 ) -> Result<Vec<DeadLetterInfo>, Problem> {
     let mut letters = Vec::new();
     while !slots.is_empty() && letters.len() <= LISTED_MAX {
-        let (page, next_slot) = shards.query(ListDeadLetters { slots: slots.clone() }).await?;
+        let FoundLetters { letters: page, next_slot } =
+            shards.query(ListDeadLetters { slots: slots.clone() }).await?;
         letters.extend(page);
         slots.start = next_slot.max(slots.start + 1);
         tokio::task::yield_now().await;
@@ -68,10 +69,17 @@ pub(super) struct ListDeadLetters {
     slots: Range<u16>,
 }
 
+/// The answer to [`ListDeadLetters`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct FoundLetters {
+    letters: Vec<DeadLetterInfo>,
+    next_slot: u16,
+}
+
 impl Query for ListDeadLetters {
     const NAME: &'static str = "list_dead_letters";
     const IS_BACKGROUND: bool = true;
-    type Output = (Vec<DeadLetterInfo>, u16);
+    type Output = FoundLetters;
 
     fn slot(&self) -> u16 {
         self.slots.start
@@ -92,13 +100,13 @@ impl Query for ListDeadLetters {
                     }
                 }
                 if letters.len() > LISTED_MAX {
-                    return Ok((letters, end));
+                    return Ok(FoundLetters { letters, next_slot: end });
                 }
             }
             slot += 1;
             reads = reads + 1 + users.len();
         }
-        Ok((letters, slot))
+        Ok(FoundLetters { letters, next_slot: slot })
     }
 }
 

@@ -13,6 +13,7 @@ use prost::Message as _;
 use proto::peer as wire;
 use proto::peer::{forward_request, raft_request};
 use rustls::pki_types::ServerName;
+use serde_json::json;
 use tests::{tls, with_timeout};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
@@ -190,8 +191,13 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
             }),
         ),
         ("node_info", forward_request::Request::NodeInfo(wire::NodeInfoRequest {})),
-        // A shard request for slot 0 of group 1, at any index and without a read barrier.
-        ("typed", typed_request("read_barrier", &[&[0, 1, 0, 0]])),
+        (
+            "typed",
+            typed_request(
+                "read_barrier",
+                json!({ "slot": 0, "group": 1, "min_index": 0, "read_barrier": false }),
+            ),
+        ),
     ];
     let names = |names: &[&str]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -215,29 +221,41 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
     raft.chain(forward).collect()
 }
 
+/// An id of 16 bytes that no conversation or asset has.
+const ID: &str = "0123456789abcdef";
+
 /// Returns harmless typed requests to the sessions, assets, digests and disk of a node.
 fn subsystem_requests() -> [(&'static str, forward_request::Request); 9] {
-    const ID: &[u8] = &[7; 16];
-    const USER: &[u8] = b"\x08az-owner";
+    const USER: &str = "az-owner";
+    let signal = |signal| json!({ "signal": signal, "recipients": [] });
+    let typing = json!({ "Typing": { "conversation": ID, "user": USER, "is_typing": true } });
+    let partial = json!({ "conversation": ID, "user": USER, "message_id": "m1", "text": "" });
+    let query = json!({ "group": 0, "index": 0, "comparison_id": 0 });
     [
-        ("presence", typed_request("presence", &[&[1], USER, &[0]])),
-        // Signals without recipients.
-        ("typing", typed_request("post_signal", &[&[0], ID, USER, &[1, 0]])),
-        ("partial", typed_request("post_signal", &[&[1], ID, USER, b"\x02m1", &[0, 0]])),
+        ("presence", "presence", json!({ "users": [USER], "foreground_only": false })),
+        ("typing", "post_signal", signal(typing)),
+        ("partial", "post_signal", signal(json!({ "Partial": partial }))),
         // The first byte of an unknown asset, and the status of an unknown upload.
-        ("asset_read", typed_request("read_asset_chunk", &[ID, &[0, 1]])),
-        ("upload", typed_request("upload_step", &[ID, USER, &[0]])),
+        ("asset_read", "read_asset_chunk", json!({ "id": ID, "offset": 0, "length": 1 })),
+        ("upload", "upload_step", json!({ "id": ID, "user": USER, "step": "Status" })),
         // An unknown digest version, and a resolved divergence of group 0.
-        ("digest", typed_request("digest", &[&[0; 5]])),
-        ("digest_report", typed_request("digest_report", &[&[1, 0]])),
-        ("release_reserve", typed_request("release_reserve", &[])),
-        ("unknown", typed_request("unknown", &[])),
+        ("digest", "digest", json!({ "version": 0, "query": query, "include_slots": false })),
+        ("digest_report", "digest_report", json!({ "Resolved": 0 })),
+        ("release_reserve", "release_reserve", json!({})),
+        ("unknown", "unknown", json!({})),
     ]
+    .map(|(label, name, body)| (label, typed_request(name, body)))
 }
 
-/// Builds a typed request from the postcard encodings of its fields.
-fn typed_request(name: &str, fields: &[&[u8]]) -> forward_request::Request {
-    let body = fields.concat().into();
+/// Builds a typed request. JSON has no byte strings, so the text [`ID`] is turned into one.
+fn typed_request(name: &str, body: serde_json::Value) -> forward_request::Request {
+    /// The head of a string of 16 bytes (RFC 8949, section 3.1).
+    const BYTES_16: u8 = 0x50;
+    let mut body = minicbor_serde::to_vec(body).expect("CBOR can encode JSON");
+    if let Some(start) = body.windows(ID.len()).position(|bytes| bytes == ID.as_bytes()) {
+        body[start - 1] = BYTES_16;
+    }
+    let body = body.into();
     forward_request::Request::Typed(wire::TypedRequest { name: name.to_owned(), body })
 }
 
@@ -259,7 +277,7 @@ async fn check_node_requests(peer_transport: &PeerTransport, matrix: &AuthzMatri
         let response = peer_transport.call(1, lane, request, CALL_TIMEOUT).await;
         if name == "asset_read" {
             // The encoding of `Err(ChunkError::NotFound)`.
-            let is_not_found = response.as_ref().is_ok_and(|bytes| bytes.ends_with(&[1, 0]));
+            let is_not_found = response.as_ref().is_ok_and(|bytes| bytes.ends_with(b"NotFound"));
             matrix.check_invariant(is_not_found, || format!("an unknown asset: {response:?}"));
         }
         let actual = verdict_from(response);

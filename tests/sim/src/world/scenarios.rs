@@ -326,9 +326,10 @@ fn digest_request(world: &World, node: usize) -> Option<u64> {
             event: NodeEvent::Call { from, lane: Lane::Forward, request, .. }, ..
         } if *from == node => match ForwardRequest::decode(request.clone()).ok()?.request? {
             Request::Typed(typed) if typed.name == "digest" => {
-                let (_version, group, index): (u32, u32, u64) =
-                    postcard::from_bytes(&typed.body).expect("the first fields of the request");
-                (group == SHARD).then_some(index)
+                let request: serde_json::Value =
+                    minicbor_serde::from_slice(&typed.body).expect("a request is CBOR");
+                let query = &request["query"];
+                query["index"].as_u64().filter(|_| query["group"] == SHARD)
             }
             _ => None,
         },

@@ -47,7 +47,7 @@ pub(super) async fn store(
     }
     let conversations: Vec<Vec<CheckedLine>> = by_conversation.into_values().collect();
     let plans =
-        read_keys(&state.shards, Recency::Linearizable, &PlanImport, &conversations).await?;
+        read_keys(&state.shards, Recency::Linearizable, &PlanImport {}, &conversations).await?;
     let mut refusals: Vec<_> = plans.iter().filter_map(|plan| plan.refusal.clone()).collect();
     for (lines, plan) in conversations.iter().zip(&plans) {
         let CheckedLine { number, line, .. } = &lines[0];
@@ -99,7 +99,7 @@ pub(super) async fn read_owners(
     users: BTreeSet<UserId>,
 ) -> Result<BTreeMap<UserId, NameOwner>, Problem> {
     let users = Vec::from_iter(users);
-    let owners = read_keys(&state.shards, Recency::Linearizable, &ReadName, &users).await?;
+    let owners = read_keys(&state.shards, Recency::Linearizable, &ReadName {}, &users).await?;
     Ok(users.into_iter().zip(owners).collect())
 }
 
@@ -245,7 +245,7 @@ pub(super) struct Plan {
 
 /// Plans the lines of each conversation.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct PlanImport;
+pub(super) struct PlanImport {}
 
 impl KeyRead for PlanImport {
     const NAME: &'static str = "plan_import";

@@ -58,7 +58,7 @@ pub fn register_queries(server: &QueryServer) {
 
 /// Reads when a user was last seen, if ever.
 #[derive(Clone, Serialize, Deserialize)]
-struct ReadLastSeen;
+struct ReadLastSeen {}
 
 impl KeyRead for ReadLastSeen {
     const NAME: &'static str = "presence_last_seen";
@@ -306,7 +306,7 @@ impl PresencePoller {
 
     /// Returns the last-seen times of `users`, or nothing if their shard cannot be read in time.
     async fn read_last_seen(&self, users: Vec<UserId>) -> Vec<(UserId, Option<Timestamp>)> {
-        let read = read_keys(&self.shards, Recency::Monotonic, &ReadLastSeen, &users);
+        let read = read_keys(&self.shards, Recency::Monotonic, &ReadLastSeen {}, &users);
         let times = timeout(LAST_SEEN_TIMEOUT, read).await.ok().and_then(Result::ok);
         users.into_iter().zip(times.unwrap_or_default()).collect()
     }

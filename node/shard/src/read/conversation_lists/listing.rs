@@ -23,6 +23,8 @@ use crate::read::history::batch::{Batch, KeyRead, read_available};
 use crate::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
 use crate::read::history::{self, CountFor, DeliveryStatuses, Direction, MessageRange, Unread};
 use crate::read::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
+#[cfg(feature = "testing")]
+use crate::routing::rpc::SimulatedField;
 use crate::state::ShardReader;
 
 /// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
@@ -64,9 +66,9 @@ pub async fn unread_total(
     user: &UserId,
     (recency, purpose): (Recency, CountFor),
 ) -> Result<UnreadTotal, Problem> {
-    let list = shards.query_with(recency, ReadUserList(user.clone())).await?;
+    let list = shards.query_with(recency, ReadUserList { user: user.clone() }).await?;
     let ids: Vec<_> = list.entries.iter().filter(|entry| !entry.muted).map(|it| it.id).collect();
-    let read = CountUnread(user.clone(), purpose);
+    let read = CountUnread { user: user.clone(), purpose };
     let mut total = UnreadTotal::default();
     for unread in read_available(shards, recency, &read, &ids).await? {
         let Unread { count, is_capped } = unread.unwrap_or(Unread { count: 0, is_capped: true });
@@ -78,7 +80,10 @@ pub async fn unread_total(
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct CountUnread(UserId, CountFor);
+struct CountUnread {
+    user: UserId,
+    purpose: CountFor,
+}
 
 impl KeyRead for CountUnread {
     const NAME: &'static str = "count_unread";
@@ -93,8 +98,8 @@ impl KeyRead for CountUnread {
     }
 
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Unread, StoreError> {
-        let Some(view) = replica.view(*id, &[&self.0])? else { return Ok(Unread::default()) };
-        history::unread_count(replica, *id, (&view, &self.0), self.1)
+        let Some(view) = replica.view(*id, &[&self.user])? else { return Ok(Unread::default()) };
+        history::unread_count(replica, *id, (&view, &self.user), self.purpose)
     }
 }
 
@@ -113,7 +118,7 @@ impl ConversationLists {
     ) -> Result<ListPage, Problem> {
         let _scan = self.scan_locks.lock(user).await;
         let UserList { mut entries, .. } =
-            self.shards.query_with(recency, ReadUserList(user.clone())).await?;
+            self.shards.query_with(recency, ReadUserList { user: user.clone() }).await?;
         // A list that fits one page is sorted by its summaries, which saves a round trip.
         let is_whole_list = after.is_none() && entries.len() <= limit;
         let mut unavailable = Vec::new();
@@ -154,7 +159,7 @@ impl ConversationLists {
     ) -> Result<Vec<ListEntry>, Problem> {
         let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
         let times =
-            read_available(&self.shards, Recency::Monotonic, &ReadLastActivity, &ids).await?;
+            read_available(&self.shards, Recency::Monotonic, &ReadLastActivity {}, &ids).await?;
         let mut unavailable = Vec::new();
         for (entry, time) in std::mem::take(entries).into_iter().zip(times) {
             match time {
@@ -171,7 +176,9 @@ impl ConversationLists {
 
 /// Reads what a user's shard contributes to a scan of their conversations.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReadUserList(pub(super) UserId);
+pub(super) struct ReadUserList {
+    pub(super) user: UserId,
+}
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct UserList {
@@ -195,6 +202,9 @@ pub struct ListEntry {
     pub pinned: bool,
     /// Whether the user has archived it.
     pub archived: bool,
+    #[cfg(feature = "testing")]
+    #[serde(skip_deserializing, skip_serializing_if = "SimulatedField::is_absent")]
+    simulated: SimulatedField,
 }
 
 impl ListEntry {
@@ -208,24 +218,33 @@ impl Query for ReadUserList {
     type Output = UserList;
 
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.user.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<UserList, QueryError> {
-        let entries = shard.list_entries(&self.0)?.into_iter();
+        let entries = shard.list_entries(&self.user)?.into_iter();
         Ok(UserList {
             entries: entries
                 .map(|(id, ConversationListEntry { to, at, muted, pinned, archived, .. })| {
-                    ListEntry { id, to, at, muted, pinned, archived }
+                    ListEntry {
+                        id,
+                        to,
+                        at,
+                        muted,
+                        pinned,
+                        archived,
+                        #[cfg(feature = "testing")]
+                        simulated: Default::default(),
+                    }
                 })
                 .collect(),
-            has_session: !shard.devices(&self.0)?.is_empty(),
+            has_session: !shard.devices(&self.user)?.is_empty(),
         })
     }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct ReadLastActivity;
+struct ReadLastActivity {}
 
 impl KeyRead for ReadLastActivity {
     const NAME: &'static str = "list_last_activity";

@@ -236,7 +236,7 @@ impl ContactSearch {
 
     /// Returns those of the `active` members of shared conversations who show their presence.
     async fn decide(&mut self, shards: &Shards, active: Vec<UserId>) -> Vec<UserId> {
-        let hidden = read_each(shards, Recency::Monotonic, &ReadHidesPresence, &active).await;
+        let hidden = read_each(shards, Recency::Monotonic, &ReadHidesPresence {}, &active).await;
         let mut contacts = Vec::new();
         for (user, is_hidden) in active.into_iter().zip(hidden) {
             match is_hidden {
@@ -351,7 +351,7 @@ impl KeyRead for ReadSharedMembers {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct ReadHidesPresence;
+struct ReadHidesPresence {}
 
 impl KeyRead for ReadHidesPresence {
     const NAME: &'static str = "contact_hides_presence";

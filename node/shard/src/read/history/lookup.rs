@@ -53,7 +53,9 @@ pub(crate) enum NameOwner {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ResolveName(UserId);
+struct ResolveName {
+    name: UserId,
+}
 
 impl Query for ResolveName {
     const NAME: &'static str = "resolve_name";
@@ -61,14 +63,14 @@ impl Query for ResolveName {
 
     /// A group is in the slot that a user of the same name would be in.
     fn slot(&self) -> u16 {
-        self.0.slot()
+        self.name.slot()
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<NameOwner>, QueryError> {
-        if shard.user(&self.0)?.is_some() {
+        if shard.user(&self.name)?.is_some() {
             return Ok(Some(NameOwner::User));
         }
-        Ok(shard.head(ConversationId::group(&(&self.0).into()))?.map(|_| NameOwner::Group))
+        Ok(shard.head(ConversationId::group(&(&self.name).into()))?.map(|_| NameOwner::Group))
     }
 }
 
@@ -85,11 +87,11 @@ pub(crate) async fn resolve_name(
     name: &UserId,
     recency: Recency,
 ) -> Result<Option<NameOwner>, Problem> {
-    let owner = shards.query(ResolveName(name.clone())).await?;
+    let owner = shards.query(ResolveName { name: name.clone() }).await?;
     if owner.is_some() || recency == Recency::Monotonic {
         return Ok(owner);
     }
-    shards.query_with(recency, ResolveName(name.clone())).await
+    shards.query_with(recency, ResolveName { name: name.clone() }).await
 }
 
 /// Runs `read_barrier`, and retries briefly while there seems to be no quorum.

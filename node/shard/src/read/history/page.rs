@@ -29,11 +29,18 @@ pub(super) struct ReadPage {
     pub(super) with_statuses: bool,
 }
 
+/// The answer to [`ReadPage`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct PageWithStatuses {
+    pub(super) page: HistoryPage,
+    /// Empty unless they were asked for.
+    pub(super) statuses: DeliveryStatuses,
+}
+
 impl Query for ReadPage {
     const NAME: &'static str = "history_page";
     const IS_BACKGROUND: bool = true;
-    /// The statuses are empty unless they were asked for.
-    type Output = (HistoryPage, DeliveryStatuses);
+    type Output = PageWithStatuses;
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -50,7 +57,7 @@ impl Query for ReadPage {
             true => DeliveryStatuses::read(replica, &page.messages)?,
             false => DeliveryStatuses::default(),
         };
-        Ok((page, statuses))
+        Ok(PageWithStatuses { page, statuses })
     }
 }
 
@@ -63,11 +70,18 @@ pub(super) struct ReadChanges {
     pub(super) limit: usize,
 }
 
+/// The answer to [`ReadChanges`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct ChangePage {
+    pub(super) changes: Vec<Change>,
+    /// The cursor of the next page.
+    pub(super) next: Option<ChangeNumber>,
+}
+
 impl Query for ReadChanges {
     const NAME: &'static str = "history_changes";
     const IS_BACKGROUND: bool = true;
-    /// With the cursor for the next page.
-    type Output = (Vec<Change>, Option<ChangeNumber>);
+    type Output = ChangePage;
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -87,7 +101,7 @@ impl Query for ReadChanges {
         let last = changes.last().map(|change| change.number);
         let next = last.filter(|last| *last < visible.last_change);
         changes.retain(|change| change.kind.seq().is_none_or(|seq| seq >= visible.visible_from));
-        Ok((changes, next))
+        Ok(ChangePage { changes, next })
     }
 }
 

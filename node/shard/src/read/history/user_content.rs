@@ -164,7 +164,7 @@ impl SentMessages {
     pub async fn next_page(&mut self, shards: &Shards) -> Result<Option<SentPage>, Problem> {
         while self.remaining > 0 && self.after < self.last_seq {
             tokio::task::yield_now().await;
-            let (page, rest) = shards.query(self.clone()).await?;
+            let SentStep { page, rest } = shards.query(self.clone()).await?;
             *self = rest;
             if !page.messages.is_empty() {
                 return Ok(Some(page));
@@ -174,17 +174,24 @@ impl SentMessages {
     }
 }
 
+/// The answer to [`SentMessages`].
+#[derive(Serialize, Deserialize)]
+pub struct SentStep {
+    page: SentPage,
+    /// The rest of the scan.
+    rest: SentMessages,
+}
+
 impl Query for SentMessages {
     const NAME: &'static str = "sent_messages";
     const IS_BACKGROUND: bool = true;
-    /// What the step found, and the rest of the scan.
-    type Output = (SentPage, Self);
+    type Output = SentStep;
 
     fn slot(&self) -> u16 {
         self.id.slot()
     }
 
-    fn run(&self, shard: &LocalShard) -> Result<(SentPage, Self), QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<SentStep, QueryError> {
         let range = MessageRange {
             after: self.after,
             before: Some(self.last_seq.next()),
@@ -199,6 +206,9 @@ impl Query for SentMessages {
         let after = last_read.unwrap_or(self.last_seq);
         let remaining = self.remaining.saturating_sub(messages.len() as u64);
         messages.retain(Message::has_content);
-        Ok((SentPage { messages, patches }, Self { after, remaining, ..self.clone() }))
+        Ok(SentStep {
+            page: SentPage { messages, patches },
+            rest: Self { after, remaining, ..self.clone() },
+        })
     }
 }

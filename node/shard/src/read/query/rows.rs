@@ -11,6 +11,7 @@ use chat::{
 use proto::Problem;
 use proto::row::{Account, Settings};
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 use super::{LocalShard, Query, QueryError, QueryServer, Shards};
 
@@ -81,7 +82,7 @@ row_queries! {
     ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
     ReadGrantEpoch => grant_epoch(id: copied ConversationId) -> GrantEpoch;
     ReadUser => user(user: borrowed UserId) -> Option<Account>;
-    ReadAvatar => avatar(user: borrowed UserId) -> Option<Vec<u8>>;
+    ReadAvatar => avatar(user: borrowed UserId) -> Option<ByteBuf>;
     ReadSettings => settings(user: borrowed UserId) -> Settings;
     ReadNameClaim => name_claim(lowercase: borrowed UserId) -> Option<NameClaim>;
     ReadDevice => device(user: borrowed UserId, device: copied DeviceId) -> Option<Device>;

@@ -40,6 +40,12 @@ impl QueryServer {
         background: BackgroundRuntime,
     ) -> Self {
         let server = Self { shards, local, handlers, background };
+        #[cfg(feature = "testing")]
+        {
+            rpc::schema::record::<RequestHeader, ResponseHeader>(READ_BARRIER);
+            // Every query has these headers too, and this result around its output.
+            rpc::schema::record::<RequestHeader, Result<(), Problem>>("(any query)");
+        }
         server.register_encoded(READ_BARRIER, |_, _| Some(async { Bytes::new() }.boxed()));
         server
     }
@@ -64,6 +70,8 @@ impl QueryServer {
     ) where
         F: Future<Output = Result<R::Output, QueryError>> + Send + 'static,
     {
+        #[cfg(feature = "testing")]
+        rpc::schema::record::<R, R::Output>(R::NAME);
         self.register_encoded(R::NAME, move |body, shard| {
             let answered = answer(rpc::decode(body)?, shard);
             Some(answered.map(|result| rpc::encode(&result.map_err(Problem::from))).boxed())
@@ -86,7 +94,7 @@ impl QueryServer {
 
     async fn respond(self, request: Bytes, answer: Arc<Answer>) -> Result<Bytes, String> {
         let malformed = || code::MALFORMED.to_owned();
-        let (header, body) = postcard::take_from_bytes(&request).map_err(|_| malformed())?;
+        let (header, body) = rpc::decode_prefix(&request).ok_or_else(malformed)?;
         let Some(shard) = self.find_replica(header).await else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };
@@ -104,7 +112,7 @@ impl QueryServer {
 
     /// Returns this node's replica for a request, once it is as recent as the request demands.
     async fn find_replica(&self, header: RequestHeader) -> Option<LocalShard> {
-        let RequestHeader { slot, group, min_index, read_barrier } = header;
+        let RequestHeader { slot, group, min_index, read_barrier, .. } = header;
         let holding = || self.local.holding_for_peer(slot, GroupId(group), min_index);
         if matches!(holding(), Holding::NotLocal) {
             return None;

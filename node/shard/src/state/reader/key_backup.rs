@@ -7,6 +7,7 @@ use chat::{BackupEntryId, KeyBackupState, UserId};
 use proto::keys::{self, Key};
 use proto::row;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use store::StoreError;
 use store::tables::{Direction, KeyRange};
 
@@ -22,7 +23,7 @@ const ROWS_PER_SCAN: usize = 16;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct BackupEntryPage {
     /// Each entry's id and ciphertext.
-    pub entries: Vec<(BackupEntryId, Vec<u8>)>,
+    pub entries: Vec<(BackupEntryId, ByteBuf)>,
     /// The id of the last entry, if more follow.
     pub next: Option<BackupEntryId>,
 }
@@ -60,7 +61,7 @@ impl ShardReader {
                     return Ok(page);
                 }
                 bytes += data.len();
-                page.entries.push((parse_entry_key(key)?.1, data.to_vec()));
+                page.entries.push((parse_entry_key(key)?.1, data.to_vec().into()));
             }
         }
         Ok(page)

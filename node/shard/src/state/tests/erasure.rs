@@ -129,7 +129,7 @@ fn avatar_is_stored_apart_from_the_account_and_erased_with_it() {
     let set = |image: &[u8]| to_alice(UserCommand::SetAvatar { image: image.to_vec() });
     let stored = |shard: &TestShard| {
         let account = shard.reader().user(&alice).expect("read").expect("exists");
-        (account.avatar, shard.reader().avatar(&alice).expect("read"))
+        (account.avatar, shard.reader().avatar(&alice).expect("read").map(|it| it.into_vec()))
     };
     shard.run(&[register("alice"), set(b"first"), set(b"second")]);
     let second = (Some(chat::avatar_digest(b"second")), Some(b"second".to_vec()));
