@@ -12,7 +12,10 @@ use super::Engine;
 use crate::{FileLock, StoreError};
 
 /// The data format version: it covers the rows and the commands in the journal that produce them.
-const FORMAT_VERSION: u32 = 9;
+const FORMAT_VERSION: u32 = 10;
+/// The format version of Synod 0.1. This build reads it and raises it to [`FORMAT_VERSION`], so
+/// that 0.1 refuses the directory from then on (decision 0092).
+const FORMAT_VERSION_OF_0_1: u32 = 9;
 const MARKER_FILE: &str = "tables";
 const MARKER_TEMP_FILE: &str = "tables.new";
 const LOCK_FILE: &str = "lock";
@@ -76,7 +79,13 @@ impl TablesDir {
         std::fs::create_dir_all(path).map_err(io)?;
         let lock = lock_dir(path)?;
         match std::fs::read_to_string(path.join(MARKER_FILE)) {
-            Ok(text) => check_marker(path, &text, expected)?,
+            Ok(text) => {
+                check_marker(path, &text, expected)?;
+                // Only the format version can still differ.
+                if text != encode(expected) {
+                    write_marker(path, expected).map_err(io)?;
+                }
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 reject_unrelated_files(path)?;
                 write_marker(path, expected).map_err(io)?;
@@ -214,7 +223,7 @@ fn decode(text: &str) -> Result<Marker, MarkerError> {
         return Err(MarkerError::Damaged);
     };
     let format: u32 = format.parse().map_err(|_| MarkerError::Damaged)?;
-    if format != FORMAT_VERSION {
+    if !(FORMAT_VERSION_OF_0_1..=FORMAT_VERSION).contains(&format) {
         return Err(MarkerError::Version(format));
     }
     let (engine, encrypted) = match rest {
@@ -234,9 +243,9 @@ mod tests {
 
     #[test]
     fn marker_encoding_is_stable() {
-        assert_eq!(encode(&FJALL), "synod-tables 9 fjall plain\n");
+        assert_eq!(encode(&FJALL), "synod-tables 10 fjall plain\n");
         let encrypted = Marker { engine: Engine::Sled, encrypted: true };
-        assert_eq!(encode(&encrypted), "synod-tables 9 sled encrypted\n");
+        assert_eq!(encode(&encrypted), "synod-tables 10 sled encrypted\n");
         assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 
@@ -247,6 +256,20 @@ mod tests {
         }
         let future = decode("synod-tables 99 fjall plain zoned\n");
         assert_eq!(future, Err(MarkerError::Version(99)));
+    }
+
+    #[test]
+    fn marker_of_version_0_1_is_raised_only_when_the_directory_opens() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = dir.path().join(MARKER_FILE);
+        let old = "synod-tables 9 fjall plain\n";
+        std::fs::write(&file, old).expect("written");
+        assert_eq!(Marker::read(dir.path()).expect("a known format"), FJALL);
+        let sled = Marker { engine: Engine::Sled, encrypted: false };
+        TablesDir::claim(dir.path(), &sled).expect_err("another engine");
+        assert_eq!(std::fs::read_to_string(&file).expect("readable"), old);
+        TablesDir::claim(dir.path(), &FJALL).expect("a known format");
+        assert_eq!(std::fs::read_to_string(&file).expect("readable"), encode(&FJALL));
     }
 
     #[test]
