@@ -1,28 +1,120 @@
-//! Tests a rolling upgrade of three real nodes under load. No send fails, and every acknowledged
-//! message is on every node, once and in order. New formats are not written before all nodes can
-//! read them, and an old build refuses to start on data that it cannot read.
+//! Tests a rolling upgrade of six real nodes with three replicas, under load. No send fails, and
+//! every acknowledged message can be read through every node, once and in order. Each build reads
+//! shards from the other. New formats are not written before all nodes can read them, and an old
+//! build refuses to start on data that it cannot read.
 //!
-//! The next release is simulated: this build with one more feature level, at which it writes a new
-//! format. If `SYNOD_OTHER_BINARY` names the binary of an earlier release, the test upgrades from
-//! that release to this build instead.
+//! The next release is simulated: this build with one more field in remote queries and in their
+//! answers, and with one more feature level, at which it writes a new format. `cargo xtask upgrade`
+//! passes a build of changed sources in `SYNOD_NEXT_BINARY`. If `SYNOD_OTHER_BINARY` names the
+//! binary of an earlier release after 0.1, the test upgrades from that to this build instead.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
+use std::net::SocketAddr;
+
 use crate::load::{BackgroundLoad, Receivers, assert_history};
 use crate::node_clients::{Release, TestCluster, TestNode};
+use crate::remote_shards::{name_in, wait_until_balanced};
 use crate::synod::{TestHome, eventually, stderr};
+use api_types::cluster::ShardInfo;
 use client::Config;
+use harness::{http, ports};
 use serde_json::{Value, json};
 
 /// The exit code of a node that is too old for its cluster, and of a rejected command.
 const REJECTED: i32 = 5;
+const NODES: usize = 6;
 
 /// Returns the old and the new build.
 fn releases() -> (Release, Release) {
+    if let Some(binary) = std::env::var_os("SYNOD_NEXT_BINARY") {
+        return (Release::Current, Release::Other(binary.into()));
+    }
     match std::env::var_os("SYNOD_OTHER_BINARY") {
         Some(binary) => (Release::Other(binary.into()), Release::Current),
         None => (Release::Current, Release::Next),
     }
+}
+
+/// Starts the nodes on `release`. Also returns their plain HTTP addresses.
+fn start_cluster<'a>(
+    home: &'a TestHome,
+    release: &Release,
+) -> (TestCluster<'a>, [SocketAddr; NODES]) {
+    let plain = [(); NODES].map(|()| ports::free());
+    let mut nodes = plain.iter().zip(1..).map(|(address, number)| {
+        let mut node = TestNode::with_defaults(home, number, &format!("plain = \"{address}\"\n"));
+        node.release = release.clone();
+        node
+    });
+    let mut cluster = TestCluster::bootstrap(home, nodes.next().expect("a first node"), NODES);
+    let token = cluster.join_token.clone();
+    nodes.for_each(|node| cluster.join(node, &token));
+    (cluster, plain)
+}
+
+/// A user and a chat group with one message, all in one shard.
+struct RemoteData {
+    shard: ShardInfo,
+    plain: [SocketAddr; NODES],
+    api_key: String,
+}
+
+impl RemoteData {
+    const TEXT: &str = "heliotrope";
+
+    fn write(cluster: &TestCluster<'_>, plain: [SocketAddr; NODES], shard: ShardInfo) -> Self {
+        let user = name_in(&shard, "user");
+        let group = name_in(&shard, "group");
+        let created = cluster.run_ok(&["api-key", "create", "backend"]);
+        let api_key = created["key"].as_str().expect("a key").to_owned();
+        let data = Self { shard, plain, api_key };
+        let message = json!({ "groupId": group, "messageId": "m", "messageText": Self::TEXT });
+        for (request, body) in [
+            (format!("PUT /v1/admin/users/{user}"), json!({})),
+            (
+                "POST /v1/groups".to_owned(),
+                json!({ "groupId": group, "name": "Team", "members": [] }),
+            ),
+            ("POST /v1/messages".to_owned(), message),
+        ] {
+            data.wait_for_answer(1, &request, &body.to_string(), "");
+        }
+        data
+    }
+
+    /// Waits until `node`, which may have just started, answers with a body that has `expected`.
+    fn wait_for_answer(&self, node: usize, request: &str, body: &str, expected: &str) {
+        let authorization = format!("Bearer {}", self.api_key);
+        let user = name_in(&self.shard, "user");
+        let mut headers = vec![("authorization", authorization.as_str())];
+        if !request.contains("/admin/") {
+            headers.push(("synod-user", &user));
+        }
+        eventually(&format!("node {node} answers {request}"), || {
+            let response = http::call(self.plain[node - 1], request, &headers, body.as_bytes());
+            let Ok((status, answer)) = response else { return false };
+            let answer = String::from_utf8_lossy(&answer);
+            assert!(matches!(status, ..300 | 503 | 504), "{request} on node {node}: {answer}");
+            status < 300 && answer.contains(expected)
+        });
+    }
+
+    /// Reads the message in three ways through `node`, which must ask the shard's replicas.
+    fn assert_readable_through(&self, cluster: &TestCluster<'_>, node: usize) {
+        let history = format!("GET /messages/{}", name_in(&self.shard, "group"));
+        let search = format!("GET /v1/search?q={}", Self::TEXT);
+        for request in ["GET /v1/conversations", &history, &search] {
+            self.wait_for_answer(node, request, "", Self::TEXT);
+        }
+        let shards = wait_until_balanced(cluster);
+        let shard = shards.iter().find(|shard| shard.group == self.shard.group);
+        assert_eq!(shard.map(replicas_of), Some(replicas_of(&self.shard)), "the shard has moved");
+    }
+}
+
+fn replicas_of(shard: &ShardInfo) -> Vec<usize> {
+    (1..=NODES).filter(|node| shard.voters.contains(&(*node as u64))).collect()
 }
 
 /// Returns `upgrade status` from `node`, which must run the new build.
@@ -61,32 +153,45 @@ fn format_written_too_early_stops_the_old_nodes() {
 fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     let home = TestHome::new();
     let (old, new) = releases();
-    let mut cluster = TestCluster::start_with_release(&home, 3, &old);
+    let (mut cluster, plain) = start_cluster(&home, &old);
+    let data = RemoteData::write(&cluster, plain, wait_until_balanced(&cluster).remove(0));
+    let replicas = replicas_of(&data.shard);
+    let others: Vec<usize> = (1..=NODES).filter(|node| !replicas.contains(node)).collect();
+    let [first, second, last] = others[..] else { panic!("the replicas are {replicas:?}") };
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
     let all = cluster.addresses();
     let config = Config::new(all.clone(), ca.clone());
     let load = BackgroundLoad::start(&config);
     let receivers = Receivers::start(&load, &config);
 
-    // In a mixed cluster both builds lead and follow, and the new features stay off.
-    cluster.upgrade(1, &new);
+    // The new build reads from old replicas, and the new features stay off.
+    cluster.upgrade(first, &new);
     load.wait_for_acks(60);
-    let mixed = upgrade_status(&cluster, 1);
+    data.assert_readable_through(&cluster, first);
+    let mixed = upgrade_status(&cluster, first);
     let before = mixed["level"].as_u64();
     let next = mixed["next"].as_u64();
     assert!(before < next, "{mixed}");
-    assert_eq!(mixed["waitsFor"], json!([2, 3]));
-    assert_finish_refused(&home, &cluster, 1, "nodes 2, 3");
-    cluster.upgrade(2, &new);
+    let old_nodes: Vec<usize> = (1..=NODES).filter(|node| *node != first).collect();
+    assert_eq!(mixed["waitsFor"], json!(old_nodes));
+
+    // The old build reads from new replicas.
+    for node in &replicas {
+        cluster.upgrade(*node, &new);
+        load.wait_for_acks(60);
+    }
+    data.assert_readable_through(&cluster, last);
+    assert_finish_refused(&home, &cluster, first, &format!("nodes {second}, {last}"));
+    cluster.upgrade(second, &new);
     load.wait_for_acks(60);
-    for queried in [2, 3] {
-        assert_finish_refused(&home, &cluster, queried, "node 3");
+    for queried in [second, last] {
+        assert_finish_refused(&home, &cluster, queried, &format!("node {last}"));
     }
 
     // A downgrade is possible until the feature level is raised.
-    cluster.upgrade(2, &old);
+    cluster.upgrade(replicas[0], &old);
     load.wait_for_acks(60);
-    for node in [2, 3] {
+    for node in [replicas[0], last] {
         cluster.upgrade(node, &new);
         load.wait_for_acks(60);
     }
@@ -101,7 +206,7 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     let raised = cluster.run_ok(&["upgrade", "finish", "--addr", "3"]);
     assert_eq!(raised["level"].as_u64(), next);
     assert_eq!(raised["waitsFor"], json!([]));
-    if let Release::Next = new {
+    if let Release::Current = old {
         let writes_new_format = |test_node: &TestNode| {
             test_node.log().contains("something new is written from here on")
         };
@@ -127,7 +232,7 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     cluster.restart(2);
     let token =
         cluster.run_ok(&["node", "join-token"])["token"].as_str().expect("a string").to_owned();
-    let mut late = TestNode::prepare(&home, 4);
+    let mut late = TestNode::prepare(&home, NODES + 1);
     late.release = old.clone();
     late.start(&home, Some(&token));
     eventually("a node that joins with the old release is refused", || {
@@ -139,4 +244,7 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     let (runtime, sent) = load.stop();
     assert_history(&runtime, &sent, &all, &ca);
     receivers.assert_delivered(&sent);
+    for log in cluster.nodes.iter().map(TestNode::log) {
+        assert!(!log.contains("a shard query"), "a query could not be decoded: {log}");
+    }
 }

@@ -130,8 +130,8 @@ enum Task {
     },
     /// Upgrade a cluster node by node under load and the checkers, with one rollback. Needs root.
     Upgrade {
-        /// Upgrade from this binary to the release build. By default, go from the commit that last
-        /// froze the formats to a test build that raises the feature level.
+        /// Upgrade from this binary to the release build. By default, go from the working tree to a
+        /// copy that adds fields to peer messages and raises the feature level.
         #[arg(long, value_name = "BINARY", env = upgrade::PREVIOUS_RELEASE_VARIABLE)]
         previous_release: Option<PathBuf>,
     },

@@ -1,6 +1,7 @@
 //! `cargo xtask upgrade`: runs the fault suite's scenario `upgrade` between two different builds.
 
 use std::error::Error;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -9,15 +10,60 @@ use crate::{jepsen, paths};
 
 /// Names the binary of the previous version.
 pub(crate) const PREVIOUS_RELEASE_VARIABLE: &str = "SYNOD_PREVIOUS_RELEASE";
-/// The archives of frozen formats, one for each version.
-const FROZEN_FORMATS: &str = "cli/tests/frozen_formats/*.tar.gz";
 
-/// Upgrades from `previous_release` to the release build, or else between the stand-ins. Returns
-/// the exit code of the fault suite.
+/// A replacement of text in a source file.
+struct Edit {
+    file: &'static str,
+    old: &'static str,
+    new: &'static str,
+}
+
+/// Turns the working tree into a next release: conversation lists and the stream of remote events
+/// gain a field, and there is one more feature level.
+const NEXT_RELEASE: [Edit; 7] = [
+    Edit {
+        file: "chat/src/user.rs",
+        old: "pub struct ConversationListEntry {",
+        new: "pub struct ConversationListEntry {\n/// New.\n#[serde(default)] pub starred: bool,",
+    },
+    Edit {
+        file: "chat/src/user.rs",
+        old: "joined, muted: false,",
+        new: "joined, starred: true, muted: false,",
+    },
+    Edit {
+        file: "proto/src/row/user.rs",
+        old: "Ok(ConversationListEntry {",
+        new: "Ok(ConversationListEntry { starred: true,",
+    },
+    Edit {
+        file: "node/delivery/src/remote_events/protocol.rs",
+        old: "pub struct ShardUpdate {",
+        new: "pub struct ShardUpdate { #[serde(default)] pub(super) is_busy: bool,",
+    },
+    Edit {
+        file: "node/delivery/src/remote_events/source.rs",
+        old: "| ShardUpdate {",
+        new: "| ShardUpdate { is_busy: true,",
+    },
+    Edit {
+        file: "node/delivery/src/remote_events/poller.rs",
+        old: "is_stale } in",
+        new: "is_stale, .. } in",
+    },
+    Edit {
+        file: "node/runtime/src/upgrade/simulated_release.rs",
+        old: "std::env::var_os(ENV_VAR).is_some()",
+        new: "true",
+    },
+];
+
+/// Upgrades from `previous_release` to the release build, or else from the working tree to
+/// [`NEXT_RELEASE`]. Returns the exit code of the fault suite.
 pub(crate) fn run(previous_release: Option<PathBuf>) -> ExitCode {
     let binaries = match previous_release {
         Some(previous) => Ok([previous, paths::target_dir().join("release/synod")]),
-        None => build_stand_ins(),
+        None => build_stand_ins().and_then(check_remote_reads),
     };
     match binaries {
         Ok(binaries) => {
@@ -33,23 +79,45 @@ pub(crate) fn run(previous_release: Option<PathBuf>) -> ExitCode {
     }
 }
 
-/// Builds the commit that last froze the formats, and the working tree. These are debug builds, in
-/// which the fault suite can turn on one more feature level.
+/// Builds the working tree, and a copy of it with the edits of [`NEXT_RELEASE`].
 fn build_stand_ins() -> Result<[PathBuf; 2], Box<dyn Error>> {
     let root = paths::workspace_root();
-    let dir = paths::target_dir().join("upgrade");
-    let log = ["log", "-1", "--format=%h", "--abbrev=10", "--", FROZEN_FORMATS];
-    let commit = subprocess::output(program("git").args(log).current_dir(root))?;
-    let commit = commit.trim();
-    let dir = std::path::absolute(dir)?;
-    let source = dir.join(commit);
-    if !source.exists() {
-        check(program("git").args(["clone", "--quiet", "--no-checkout"]).args([root, &source]))?;
+    let target = std::path::absolute(paths::target_dir())?;
+    let source = target.join("upgrade/source");
+    if source.exists() {
+        fs::remove_dir_all(&source)?;
     }
-    check(program("git").args(["checkout", "--quiet", commit]).current_dir(&source))?;
+    let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let files = subprocess::output(program("git").args(list).current_dir(root))?;
+    for file in files.split('\0').filter(|file| root.join(file).is_file()) {
+        let copy = source.join(file);
+        fs::create_dir_all(copy.parent().unwrap_or(&source))?;
+        fs::copy(root.join(file), copy)?;
+    }
+    for edit in &NEXT_RELEASE {
+        fs::write(source.join(edit.file), edited_text(&source, edit)?)?;
+    }
     // A directory of its own: cargo would take the same crates of another tree for up to date.
-    let previous = build(&source, &dir.join("target"))?;
-    Ok([previous, build(root, &std::path::absolute(paths::target_dir())?)?])
+    Ok([build(root, &target)?, build(&source, &target.join("upgrade/target"))?])
+}
+
+/// Returns the text of a file in the tree at `source` after `edit`.
+fn edited_text(source: &Path, edit: &Edit) -> Result<String, Box<dyn Error>> {
+    let Edit { file, old, new } = edit;
+    let text = fs::read_to_string(source.join(file))?;
+    if !text.contains(old) {
+        return Err(format!("{file} no longer has `{old}`: update NEXT_RELEASE in xtask").into());
+    }
+    Ok(text.replace(old, new))
+}
+
+/// Runs `cli/tests/upgrade.rs` with the next build. Unlike the fault suite, which expects some
+/// reads to fail, it requires each build to read from the other.
+fn check_remote_reads(binaries: [PathBuf; 2]) -> Result<[PathBuf; 2], Box<dyn Error>> {
+    let mut cargo = subprocess::cargo();
+    cargo.args(["test", "--workspace", "--test", "binary", "upgrade::rolling_upgrade"]);
+    check(cargo.env("SYNOD_NEXT_BINARY", &binaries[1]).current_dir(paths::workspace_root()))?;
+    Ok(binaries)
 }
 
 /// Builds the `synod` of the tree at `source`, and returns its path.
@@ -57,4 +125,16 @@ fn build(source: &Path, target: &Path) -> Result<PathBuf, Box<dyn Error>> {
     let mut cargo = subprocess::cargo();
     check(cargo.args(["build", "--locked", "--target-dir"]).arg(target).current_dir(source))?;
     Ok(target.join("debug/synod"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edits_of_the_next_release_apply_to_this_tree() {
+        for edit in &NEXT_RELEASE {
+            edited_text(paths::workspace_root(), edit).expect("the edit applies");
+        }
+    }
 }
