@@ -236,7 +236,7 @@ pub fn apply_asset(
             Outcome::Refused(Refusal::NoSuchAsset)
         }
         (Some(asset), AssetCommand::Grant { conversation, by, grant_epoch }) => {
-            grant(asset, at, (*conversation, *grant_epoch), by)
+            grant(asset, at, *conversation, *grant_epoch, by)
         }
         (Some(asset), AssetCommand::Revoke { conversation, below }) => {
             revoke(asset, at, *conversation, *below)
@@ -305,7 +305,8 @@ fn duplicate_or_conflict(existing: &Asset, new: &Asset) -> Outcome {
 fn grant(
     asset: &mut Asset,
     at: Timestamp,
-    (id, grant_epoch): (ConversationId, GrantEpoch),
+    id: ConversationId,
+    grant_epoch: GrantEpoch,
     by: &UserId,
 ) -> Outcome {
     if asset.grants.is_empty() && *by != asset.owner {

@@ -498,31 +498,31 @@ fn dispatch(
             membership::create_group(state, id, at, &NewGroup::from_command(&command), prefetched)
         }
         Command::AddMembers { by, members, passive } => if_exists(state, |group| {
-            membership::add_members(group, id, at, &by, (&members, passive), prefetched)
+            membership::add_members(group, id, at, &by, &members, passive, prefetched)
         }),
         Command::RemoveMember { by, member } => if_exists(state, |group| {
-            membership::remove_member(group, id, at, (&by, &member), prefetched)
+            membership::remove_member(group, id, at, &by, &member, prefetched)
         }),
         Command::AcceptInvitation { user, inviter, invitation } => if_exists(state, |group| {
-            admission::accept_invitation(group, id, at, &user, (&inviter, invitation), prefetched)
+            admission::accept_invitation(group, id, at, &user, &inviter, invitation, prefetched)
         }),
         Command::RevokeInvitation { by, inviter, invitation } => if_exists(state, |group| {
-            admission::revoke_invitation(group, at, &by, (&inviter, invitation), prefetched)
+            admission::revoke_invitation(group, at, &by, &inviter, invitation, prefetched)
         }),
         Command::SetBan { by, user, banned } => if_exists(state, |group| {
-            admission::set_ban(group, id, at, &by, (&user, banned), prefetched)
+            admission::set_ban(group, id, at, &by, &user, banned, prefetched)
         }),
         Command::DeleteGroup { by } => {
             if_exists(state, |group| membership::delete_group(group, id, &by))
         }
         Command::SetBlock { by, user, blocked } => {
-            blocks::set(id, at, (by, user), blocked, prefetched.blocks)
+            blocks::set(id, at, by, user, blocked, prefetched.blocks)
         }
         Command::UpdateGroup { by, name, custom } => {
-            if_exists(state, |group| membership::update(group, id, at, &by, (name, custom)))
+            if_exists(state, |group| membership::update(group, id, at, &by, name, custom))
         }
         Command::SetRole { by, member, role } => {
-            if_exists(state, |group| membership::set_role(group, id, at, &by, (&member, role)))
+            if_exists(state, |group| membership::set_role(group, id, at, &by, &member, role))
         }
         Command::SetRetention { by, retention } => if_exists(state, |conversation| {
             blocks::check_not_blocked(conversation, &by, prefetched)
@@ -532,14 +532,14 @@ fn dispatch(
             if_exists(state, |conversation| retention::mark_expired(&mut conversation.head, up_to))
         }
         Command::Expire { up_to, cluster_retention } => if_exists(state, |conversation| {
-            retention::expire(conversation, at, (up_to, cluster_retention), prefetched)
+            retention::expire(conversation, at, up_to, cluster_retention, prefetched)
         }),
         Command::Cleanup(command) => if_exists(state, |conversation| {
             cleanup::apply(conversation, id, at, command, prefetched)
         }),
         Command::Send(message) => send::send(state, id, at, message, prefetched),
         Command::Import { message, sent_at } => {
-            import::import(state, id, (message, sent_at), prefetched)
+            import::import(state, id, message, sent_at, prefetched)
         }
         Command::Change(change) => if_exists(state, |conversation| {
             changes::apply_op(conversation, id, at, &change, prefetched)
@@ -547,11 +547,11 @@ fn dispatch(
         Command::Confirm { user, device, seq, read, hidden, unreadable } => {
             if_exists(state, |conversation| {
                 let read = confirm::ReadMode::from_flags(read, hidden);
-                confirm::confirm(conversation, (&user, device), seq, read, &unreadable, prefetched)
+                confirm::confirm(conversation, &user, device, seq, read, &unreadable, prefetched)
             })
         }
         Command::ConfirmInBackground { user, device, seq } => if_exists(state, |conversation| {
-            confirm::confirm_in_background(conversation, (&user, device), seq, prefetched)
+            confirm::confirm_in_background(conversation, &user, device, seq, prefetched)
         }),
         Command::ConfirmChanges { user, device, change } => if_exists(state, |conversation| {
             confirm::confirm_changes(conversation, &user, device, change)

@@ -134,7 +134,8 @@ impl EventSubject {
 /// Appends the events of a conversation command to `events`. `existed` says whether the
 /// conversation existed before the command, and `after` is its state now.
 pub fn conversation_events(
-    (id, existed): (ConversationId, bool),
+    id: ConversationId,
+    existed: bool,
     after: &Conversation,
     ApplyResult { event, writes, .. }: &ApplyResult,
     events: &mut Vec<FeedEvent>,

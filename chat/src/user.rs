@@ -630,7 +630,6 @@ fn hide_presence(user: &mut User, at: Timestamp, hidden: bool) -> UserApplyResul
     accepted(at, Some(UserEvent::VisibilityChanged), writes)
 }
 
-#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> UserApplyResult {
     match command {
         UserCommand::Create { .. } | UserCommand::CreateSuspended => refused(Refusal::NameTaken),
@@ -667,16 +666,16 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         }
         UserCommand::EndSession { device } => end_session(user, at, *device),
         UserCommand::AddToList { conversation, to, joined } => {
-            add_to_list(user, at, *conversation, (to, *joined))
+            add_to_list(user, at, *conversation, to, *joined)
         }
         UserCommand::RemoveFromList { conversation, left } => {
             remove_from_list(user, at, *conversation, *left)
         }
         UserCommand::SetMuted { conversation, muted, last_seq } => {
-            lists::set_muted(user, at, *conversation, (*muted, *last_seq))
+            lists::set_muted(user, at, *conversation, *muted, *last_seq)
         }
         UserCommand::SetListFlag { conversation, flag, on } => {
-            lists::set_flag(user, at, *conversation, (*flag, *on))
+            lists::set_flag(user, at, *conversation, *flag, *on)
         }
         // The shard writes the row, which is not part of this state.
         UserCommand::RecordParticipation { .. } => no_op(at),
@@ -693,7 +692,7 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::HidePresence { hidden } => hide_presence(user, at, *hidden),
         UserCommand::MarkSeen { at: seen, device } => mark_seen(user, at, *seen, *device),
         UserCommand::ChangePassword { old, new, keep } => {
-            change_password(user, at, (old, new), *keep)
+            change_password(user, at, old, new, *keep)
         }
         UserCommand::SetProfile { display_name } => {
             let display_name = Some(display_name.clone());
@@ -710,7 +709,7 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             if !user.origin.admits_issuer(issuer, *is_application) {
                 return refused(Refusal::NotAllowed);
             }
-            admit_device(user, at, (*device, name), *issued_at, start_seqs)
+            admit_device(user, at, *device, name, *issued_at, start_seqs)
         }
         UserCommand::SetKeyPackage { device, key_package } => {
             set_key_package(user, at, *device, key_package)
@@ -755,7 +754,8 @@ fn mark_seen(
 fn change_password(
     user: &mut User,
     at: Timestamp,
-    (old, new): (&str, &str),
+    old: &str,
+    new: &str,
     keep: DeviceId,
 ) -> UserApplyResult {
     if user.password_hash == new && old != new {
@@ -798,7 +798,8 @@ fn add_to_list(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
-    (to, joined): (&ListTarget, ChangeNumber),
+    to: &ListTarget,
+    joined: ChangeNumber,
 ) -> UserApplyResult {
     if let Some(entry) = user.conversations.get_mut(&id) {
         if joined <= entry.joined {

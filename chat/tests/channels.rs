@@ -90,7 +90,7 @@ impl Channel {
         }
         let Some(after) = &self.state else { return applied };
         let mut events = Vec::new();
-        chat::conversation_events((id, before.is_some()), after, &applied, &mut events);
+        chat::conversation_events(id, before.is_some(), after, &applied, &mut events);
         self.feed = events.iter().map(|event| event.kind).collect();
         after.assert_invariants();
         let privileged = self.members.iter().filter(|(_, row)| row.member.role > Role::Member);
@@ -334,7 +334,9 @@ fn channel_limits_are_enforced() {
     channel.members.extend(numbered(MEMBERS_MAX - 1).into_iter().map(|user| (user, owner)));
     let owners = channel.members.iter().filter(|(_, row)| **row == owner);
     let owners = owners.map(|(user, row)| (user.clone(), row.member)).collect();
-    let (sender_states, cursors, ended) = Default::default();
+    let sender_states = BTreeMap::new();
+    let cursors = BTreeMap::new();
+    let ended = BTreeMap::new();
     let head = channel.head().clone();
     channel.state = Some(Conversation::from_parts(head, owners, sender_states, cursors, ended));
     assert_eq!(channel.refusal(set_role("alice", "bob", Role::Admin)), too_many(MEMBERS_MAX));

@@ -8,10 +8,16 @@ use chat::{
     SendMessage, Seq, Timestamp, UnreadableRanges, UserId, apply,
 };
 
-const ANN: (&str, u64) = ("ann", 1);
-const BEN: (&str, u64) = ("ben", 2);
-const BEN_TABLET: (&str, u64) = ("ben", 3);
-const CAT: (&str, u64) = ("cat", 4);
+#[derive(Clone, Copy)]
+struct TestDevice {
+    user: &'static str,
+    id: u64,
+}
+
+const ANN: TestDevice = TestDevice { user: "ann", id: 1 };
+const BEN: TestDevice = TestDevice { user: "ben", id: 2 };
+const BEN_TABLET: TestDevice = TestDevice { user: "ben", id: 3 };
+const CAT: TestDevice = TestDevice { user: "cat", id: 4 };
 
 fn user(name: &str) -> UserId {
     UserId::parse(name).expect("valid")
@@ -50,7 +56,7 @@ impl Group {
             let payload = Arc::new(EncryptedPayload { epoch, content, silent: false });
             group.apply(Command::Send(SendMessage {
                 sender: user("ann"),
-                device: DeviceId(ANN.1),
+                device: DeviceId(ANN.id),
                 receiver: None,
                 order: None,
                 predecessor: None,
@@ -82,9 +88,9 @@ impl Group {
         self.state().assert_invariants();
     }
 
-    fn confirm(&mut self, by: (&str, u64), seq: u64, hidden: bool, unreadable: &[(u64, u64)]) {
-        let user = user(by.0);
-        let device = DeviceId(by.1);
+    fn confirm(&mut self, by: TestDevice, seq: u64, hidden: bool, unreadable: &[(u64, u64)]) {
+        let user = user(by.user);
+        let device = DeviceId(by.id);
         let unreadable = ranges(unreadable);
         self.apply(Command::Confirm {
             user,
@@ -96,7 +102,7 @@ impl Group {
         });
     }
 
-    fn read(&mut self, by: (&str, u64), seq: u64, unreadable: &[(u64, u64)]) {
+    fn read(&mut self, by: TestDevice, seq: u64, unreadable: &[(u64, u64)]) {
         self.confirm(by, seq, false, unreadable);
     }
 
@@ -151,7 +157,7 @@ fn messages_that_were_read_stay_read() {
     group.read(ANN, 9, &[(1, 9)]);
     let members = [user("dan")].into();
     group.apply(Command::AddMembers { by: user("ann"), members, passive: false });
-    group.read(("dan", 5), 9, &[(1, 9)]);
+    group.read(TestDevice { user: "dan", id: 5 }, 9, &[(1, 9)]);
     assert_eq!(group.read_by_all(), [1, 2, 3, 4, 5, 8, 9]);
     assert_eq!(group.state().read_by(Seq(9)), [&user("ben"), &user("cat")]);
 }

@@ -150,7 +150,6 @@ pub(crate) fn initial_meta_voters(nodes: &BTreeMap<NodeId, Node>) -> Vec<NodeId>
 }
 
 /// Applies a command to a bootstrapped cluster. Returns `None` if it changes nothing.
-#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn apply_to_config(
     config: &mut ClusterConfig,
     at_ms: u64,
@@ -192,7 +191,7 @@ fn apply_to_config(
         Command::SetBeforeSendHook(hook) => crate::hook::set(config, hook.as_ref()),
         Command::AddJoinToken(token) => admission::add_join_token(config, at_ms, token),
         Command::Admit { secret, identity, node, max_level } => {
-            admission::admit(config, at_ms, (*secret, *identity), node, *max_level)
+            admission::admit(config, at_ms, *secret, *identity, node, *max_level)
         }
         Command::RegisterIdentity { node, identity } => {
             admission::register_identity(config, *node, *identity)
@@ -222,7 +221,7 @@ fn apply_to_config(
         Command::RemoveNode { node } => membership::remove_node(config, *node),
         Command::Recover { survivor } => recovery::recover(config, *survivor),
         Command::StartRepair { lost, shards, if_epoch } => {
-            repair::start(config, lost, shards, (*if_epoch, at_ms))
+            repair::start(config, lost, shards, *if_epoch, at_ms)
         }
         Command::FinishRepair { history_epoch } => Ok(repair::finish(config, *history_epoch)),
         Command::ReportCertificate { node, status } => {
@@ -234,7 +233,7 @@ fn apply_to_config(
         Command::SetAcmeChallenges { challenges } => acme::set_challenges(config, challenges),
         Command::SetPublicCertificate(certificate) => acme::set_certificate(config, certificate),
         Command::RaiseLevel { from, to, release, max_levels } => {
-            upgrade::raise_level(config, (*from, *to), release, max_levels)
+            upgrade::raise_level(config, *from, *to, release, max_levels)
         }
     }
 }

@@ -38,7 +38,8 @@ pub(crate) fn start(
     config: &mut ClusterConfig,
     removed: &BTreeSet<NodeId>,
     shards: &BTreeMap<GroupId, (NodeId, RepairSource)>,
-    (if_epoch, started_at_ms): (u64, u64),
+    if_epoch: u64,
+    started_at_ms: u64,
 ) -> Result<Option<Event>, Refusal> {
     if config.epoch != if_epoch {
         return Err(Refusal::StalePlan { planned_at: if_epoch, epoch: config.epoch });

@@ -132,8 +132,7 @@ async fn run_workload(plan: ClientsPlan, phase: watch::Receiver<RunPhase>) -> Re
     let population = Population::new(&plan.workload, plan.seed);
     let recorder = HistoryRecorder::new(1);
     let slots = sign_in_all(&plan, &population, &recorder, &ca_pem).await?;
-    let shared =
-        Arc::new(SharedState::new((plan, population, slots), (recorder, ca_pem, tls), phase));
+    let shared = Arc::new(SharedState::new(plan, population, slots, recorder, ca_pem, tls, phase));
     let devices = Arc::new(start_devices(&shared, &trust));
     let writer = {
         let shared = Arc::clone(&shared);

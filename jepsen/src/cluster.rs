@@ -96,16 +96,15 @@ impl Cluster {
         let ca = files::write_all(&plan, &run_dir, data_dir)?;
         let shim_library = if plan.shim { Some(Shim::build(&run_dir)?) } else { None };
         let network = Network::create(&plan)?;
-        let (nodes, exits, ids) = Default::default();
         let mut cluster = Self {
             plan,
             run_dir,
             ca,
             network,
             shim_library,
-            nodes,
-            exits,
-            ids,
+            nodes: Default::default(),
+            exits: Default::default(),
+            ids: Default::default(),
             claim_secret: admin::CLAIM_SECRET.to_owned(),
             claimed: false,
             keep_disks: false,

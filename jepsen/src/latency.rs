@@ -57,8 +57,12 @@ impl PhaseLatencies {
         let faults = || history.ops.iter().filter(|op| matches!(op.value, OpValue::Fault { .. }));
         let start = faults().next().map_or(u64::MAX, |op| op.time);
         let end = faults().next_back().map_or(u64::MAX, |op| op.time);
-        let [mut before, mut during, mut displaced, mut after]: [Vec<u64>; 4] = Default::default();
-        let (mut victims, mut unacknowledged): (Vec<u8>, u64) = Default::default();
+        let mut before: Vec<u64> = Vec::new();
+        let mut during: Vec<u64> = Vec::new();
+        let mut displaced: Vec<u64> = Vec::new();
+        let mut after: Vec<u64> = Vec::new();
+        let mut victims: Vec<u8> = Vec::new();
+        let mut unacknowledged: u64 = 0;
         for op in &history.ops {
             match &op.value {
                 // The detail of an install event is the JSON list of the period's victims.
@@ -122,13 +126,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     /// Records a send invoked at `at` ms on `nodes[0]` and completed `took` ms later on `nodes[1]`.
-    fn send(
-        recorder: &Recorder,
-        process: u32,
-        (at, took): (u64, u64),
-        nodes: [u8; 2],
-        kind: OpKind,
-    ) {
+    fn send(recorder: &Recorder, process: u32, at: u64, took: u64, nodes: [u8; 2], kind: OpKind) {
         let conv = recorder.conversation("c");
         let device = recorder.device("anna", "1");
         let value = |seq| OpValue::Send {
@@ -140,22 +138,22 @@ mod tests {
             duplicate: false,
             error: None,
         };
-        recorder.record(at * MS, process, OpKind::Invoke, (nodes[0], OpTransport::Quic), value(0));
-        recorder.record((at + took) * MS, process, kind, (nodes[1], OpTransport::Quic), value(1));
+        recorder.record(at * MS, process, OpKind::Invoke, nodes[0], OpTransport::Quic, value(0));
+        recorder.record((at + took) * MS, process, kind, nodes[1], OpTransport::Quic, value(1));
     }
 
     #[test]
     fn clients_of_victims_are_reported_separately() {
         let recorder = Recorder::new();
-        send(&recorder, 1, (10, 5), [1, 1], OpKind::Ok);
+        send(&recorder, 1, 10, 5, [1, 1], OpKind::Ok);
         recorder.record_fault(100 * MS, "isolate-one", "[1]", FaultPhase::Install, true);
         // Invoked before the fault but acknowledged during it.
-        send(&recorder, 2, (90, 70), [2, 2], OpKind::Ok);
-        send(&recorder, 3, (110, 900), [1, 3], OpKind::Ok);
-        send(&recorder, 4, (120, 800), [0, 3], OpKind::Ok);
-        send(&recorder, 5, (130, 10), [3, 3], OpKind::Info);
+        send(&recorder, 2, 90, 70, [2, 2], OpKind::Ok);
+        send(&recorder, 3, 110, 900, [1, 3], OpKind::Ok);
+        send(&recorder, 4, 120, 800, [0, 3], OpKind::Ok);
+        send(&recorder, 5, 130, 10, [3, 3], OpKind::Info);
         recorder.record_fault(2000 * MS, "isolate-one", "", FaultPhase::Healed, true);
-        send(&recorder, 6, (2001, 7), [1, 1], OpKind::Ok);
+        send(&recorder, 6, 2001, 7, [1, 1], OpKind::Ok);
         let latencies = PhaseLatencies::from_history(&recorder.finish());
         let count_and_max = |summary: &LatencySummary| (summary.count, summary.longest_ms);
         assert_eq!(count_and_max(&latencies.before), (1, 5.0));

@@ -60,8 +60,12 @@ impl Network {
         let prefix = Self::prefix(&plan.run_id);
         let switch = Namespace::new(format!("{prefix}s"));
         switch.create()?;
-        let (hosts, emulators, partitions) = Default::default();
-        let mut network = Self { switch, hosts, emulators, partitions };
+        let mut network = Self {
+            switch,
+            hosts: Default::default(),
+            emulators: Default::default(),
+            partitions: Default::default(),
+        };
         let all = plan.all_planned_nodes().map(Host::Node).chain([Host::Client]);
         match network.create_hosts(&prefix, all) {
             Ok(()) => Ok(network),

@@ -45,18 +45,12 @@ impl HistoryRecorder {
 
     /// Records an invocation or completion at the current time.
     pub fn record(&self, context: OpContext, kind: OpKind, value: OpValue) {
-        self.inner.record(
-            now_ns(),
-            context.process,
-            kind,
-            (context.node, context.transport),
-            value,
-        );
+        self.inner.record(now_ns(), context.process, kind, context.node, context.transport, value);
     }
 
     /// Records an observation that has no invocation, such as a delivery, at the current time.
     pub fn record_observation(&self, node: u8, transport: OpTransport, value: OpValue) {
-        self.inner.record(now_ns(), 0, OpKind::Ok, (node, transport), value);
+        self.inner.record(now_ns(), 0, OpKind::Ok, node, transport, value);
     }
 
     /// Interns a conversation.

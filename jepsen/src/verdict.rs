@@ -250,7 +250,7 @@ mod tests {
                     at_seq: Some(epoch),
                     stale: false,
                 };
-                recorder.record(epoch, 1, OpKind::Ok, (1, OpTransport::None), commit);
+                recorder.record(epoch, 1, OpKind::Ok, 1, OpTransport::None, commit);
             }
             let history = recorder.finish();
             let lenient = Expectations { ok_min: 0, required: Vec::new(), ..expectations(0, 0) };

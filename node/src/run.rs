@@ -399,18 +399,17 @@ impl RunningNode {
 
     /// Joins the cluster and starts this node's Raft groups.
     pub(crate) async fn join(&mut self) -> Result<(ShardAccess, MetaClient), Error> {
-        let disk = (Arc::clone(&self.tables), Arc::clone(&self.unsupported_level));
-        let environment = (&*self.clock, &*self.entropy);
         let NodeHandle { raft, peers, id, .. } = self.node.clone();
+        let deps = boot::MetaGroupDeps {
+            raft: &raft,
+            peers: &peers,
+            tables: Arc::clone(&self.tables),
+            clock: &*self.clock,
+            entropy: &*self.entropy,
+        };
+        let unsupported = Arc::clone(&self.unsupported_level);
         let boot::MetaGroupStart { cluster, configured: config_rx, bootstrapped } =
-            boot::start_meta_group(
-                &self.config,
-                (&raft, &peers),
-                disk,
-                self.fingerprint,
-                environment,
-            )
-            .await?;
+            boot::start_meta_group(&self.config, deps, unsupported, self.fingerprint).await?;
         let meta = MetaClient::new(id, raft, peers.clone(), config_rx.clone());
         // Tasks that watch the cluster config end with the metadata group, whose failure is
         // detected separately.

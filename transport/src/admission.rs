@@ -222,8 +222,13 @@ impl Shared {
 impl Admission {
     /// Creates an empty table with these caps. `on_eviction` is called for each evicted connection.
     pub(crate) fn new(total_max: usize, per_address_max: usize, on_eviction: fn()) -> Self {
-        let (table, closed) = Default::default();
-        Self(Arc::new(Shared { total_max, per_address_max, on_eviction, table, closed }))
+        Self(Arc::new(Shared {
+            total_max,
+            per_address_max,
+            on_eviction,
+            table: Default::default(),
+            closed: Default::default(),
+        }))
     }
 
     /// Counts a connection of this address, evicting another one if a cap is reached.

@@ -203,10 +203,11 @@ impl CertificateAuthority {
 
     fn sign(
         &self,
-        (name, names, usages): Subject,
+        subject: Subject,
         key: &impl PublicKeyData,
         validity: Option<Validity>,
     ) -> Result<String, CaError> {
+        let Subject { name, names, usages } = subject;
         let mut params = CertificateParams::new(Vec::<String>::new())?;
         if let Some(validity) = validity {
             set_validity(&mut params, validity);
@@ -222,7 +223,11 @@ impl CertificateAuthority {
 }
 
 /// The common name, subject alternative names and extended key usages of a certificate.
-type Subject = (String, Vec<SanType>, Vec<ExtendedKeyUsagePurpose>);
+struct Subject {
+    name: String,
+    names: Vec<SanType>,
+    usages: Vec<ExtendedKeyUsagePurpose>,
+}
 
 fn server_subject(names: &[String]) -> Result<Subject, CaError> {
     let mut alt_names = vec![
@@ -239,14 +244,18 @@ fn server_subject(names: &[String]) -> Result<Subject, CaError> {
             alt_names.push(name);
         }
     }
-    Ok(("synod client plane".to_owned(), alt_names, vec![ExtendedKeyUsagePurpose::ServerAuth]))
+    Ok(Subject {
+        name: "synod client plane".to_owned(),
+        names: alt_names,
+        usages: vec![ExtendedKeyUsagePurpose::ServerAuth],
+    })
 }
 
 fn peer_subject(cluster: &str, node: u64) -> Result<Subject, CaError> {
     let name = node_name(cluster, node);
     let names = vec![SanType::DnsName(name.as_str().try_into()?)];
     let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    Ok((name, names, usages))
+    Ok(Subject { name, names, usages })
 }
 
 /// The certificates of one node, PEM.

@@ -143,7 +143,8 @@ impl Client {
         address: SocketAddr,
         path: &str,
         bearer: Option<&str>,
-        (length, chunks): (u64, impl Stream<Item = Bytes> + Send + 'static),
+        length: u64,
+        chunks: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<StreamingResponse, DialError> {
         let request = self
             .request_builder(method, address, path, bearer)?

@@ -58,7 +58,7 @@ async fn killed_peer_is_detected_before_the_failure_timeout() {
     let ca = new_ca();
     let a = start(&ca, 1, without_failure_timeout()).await;
     let b = Process::start(&ca, 2, without_failure_timeout()).await;
-    add_as_peers((1, &a.transport), (2, &b.node.transport));
+    add_as_peers(1, &a.transport, 2, &b.node.transport);
     wait_connected(&a.transport, 2).await;
     let mut events = a.transport.subscribe_liveness();
     let lost = a.transport.call(2, Lane::Forward, Bytes::from_static(b"hold"), TEST_TIMEOUT);
@@ -96,9 +96,9 @@ async fn partition_blocks_both_directions_and_healing_restores_all_lanes() {
     let a = start(&ca, 1, Options::default()).await;
     let b = start(&ca, 2, Options::default()).await;
     let c = start(&ca, 3, Options::default()).await;
-    add_as_peers((1, &a.transport), (2, &b.transport));
-    add_as_peers((1, &a.transport), (3, &c.transport));
-    add_as_peers((2, &b.transport), (3, &c.transport));
+    add_as_peers(1, &a.transport, 2, &b.transport);
+    add_as_peers(1, &a.transport, 3, &c.transport);
+    add_as_peers(2, &b.transport, 3, &c.transport);
     for (transport, peers) in
         [(&a.transport, [2, 3]), (&b.transport, [1, 3]), (&c.transport, [1, 2])]
     {
@@ -158,13 +158,13 @@ async fn restarted_peer_is_reconnected() {
     let ca = new_ca();
     let a = start(&ca, 1, Options::default()).await;
     let b = Process::start(&ca, 2, Options::default()).await;
-    add_as_peers((1, &a.transport), (2, &b.node.transport));
+    add_as_peers(1, &a.transport, 2, &b.node.transport);
     wait_connected(&a.transport, 2).await;
     let mut events = a.transport.subscribe_liveness();
     b.kill();
     assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: false });
     let b = Process::start(&ca, 2, Options::default()).await;
-    add_as_peers((1, &a.transport), (2, &b.node.transport));
+    add_as_peers(1, &a.transport, 2, &b.node.transport);
     assert_eq!(next_event(&mut events).await, LivenessEvent { node: 2, alive: true });
     wait_connected(&a.transport, 2).await;
     b.kill();

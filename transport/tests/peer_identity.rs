@@ -25,7 +25,7 @@ fn refused_certificate(node: &TestNode, peer: u64) -> bool {
 async fn node_from_another_ca_is_refused_at_both_ends() {
     let a = start(&new_ca(), 1, Options::default()).await;
     let b = start(&new_ca(), 2, Options::default()).await;
-    add_as_peers((1, &a.transport), (2, &b.transport));
+    add_as_peers(1, &a.transport, 2, &b.transport);
     eventually("both refuse", async || {
         a.transport.refused_connections().handshake > 0
             && b.transport.refused_connections().handshake > 0
@@ -57,7 +57,7 @@ async fn node_of_another_cluster_with_the_same_ca_is_refused() {
     let a = start(&ca, 1, Options::default()).await;
     let other = Options { cluster: "other", ..Options::default() };
     let b = start(&ca, 2, other).await;
-    add_as_peers((1, &a.transport), (2, &b.transport));
+    add_as_peers(1, &a.transport, 2, &b.transport);
     eventually("node 1 refuses the certificate", async || refused_certificate(&a, 2)).await;
     eventually("node 2 refuses the certificate", async || refused_certificate(&b, 1)).await;
     assert_eq!(call(&b, 1).await, Err(PeerError::Unreachable));
@@ -92,7 +92,7 @@ async fn idle_unauthenticated_connections_do_not_lock_peers_out() {
         })
         .await;
         let b = start(&ca, 2, Options::default()).await;
-        add_as_peers((1, &a.transport), (2, &b.transport));
+        add_as_peers(1, &a.transport, 2, &b.transport);
         nodes::wait_connected(&b.transport, 1).await;
     };
     tokio::select! {
@@ -106,7 +106,7 @@ async fn wrong_node_at_a_peer_address_is_refused() {
     let ca = new_ca();
     let a = start(&ca, 1, Options::default()).await;
     let c = start(&ca, 3, Options::default()).await;
-    add_as_peers((1, &a.transport), (3, &c.transport));
+    add_as_peers(1, &a.transport, 3, &c.transport);
     a.transport.add_peer(2, c.transport.local_addr().to_string());
     eventually("refused", async || refused_certificate(&a, 2)).await;
     assert_eq!(call(&a, 2).await, Err(PeerError::Unreachable));

@@ -33,7 +33,7 @@ async fn pair_with_reported_position(
 ) -> (TestNode, TestNode) {
     let verifier = start_incarnation(ca, 1, 1, 1).await;
     let first = start_incarnation(ca, 2, 7, 10).await;
-    add_as_peers((1, &verifier.transport), (2, &first.transport));
+    add_as_peers(1, &verifier.transport, 2, &first.transport);
     wait_connected(&verifier.transport, 2).await;
     wait_connected(&first.transport, 1).await;
     first.transport.set_health(NodeHealth { journal_position, ..NodeHealth::default() });
@@ -54,7 +54,7 @@ async fn node_with_rolled_back_journal_is_rejected() {
     verifier.recorder.calls.lock().clear();
 
     let rolled_back = start_incarnation(&ca, 2, 8, 499).await;
-    add_as_peers((1, &verifier.transport), (2, &rolled_back.transport));
+    add_as_peers(1, &verifier.transport, 2, &rolled_back.transport);
     assert_eq!(
         rolled_back.transport.wait_for_admission().await,
         Some(NodeRejection::JournalBehind)
@@ -75,7 +75,7 @@ async fn node_with_rolled_back_journal_is_rejected() {
     drop(rolled_back);
 
     let intact = start_incarnation(&ca, 2, 9, 500).await;
-    add_as_peers((1, &verifier.transport), (2, &intact.transport));
+    add_as_peers(1, &verifier.transport, 2, &intact.transport);
     assert_eq!(intact.transport.wait_for_admission().await, None);
     wait_connected(&verifier.transport, 2).await;
     wait_connected(&intact.transport, 1).await;
@@ -98,8 +98,8 @@ async fn duplicate_at_a_candidate_address_does_not_hide_the_original() {
     const DEAD_ADDRESS: &str = "127.0.0.1:1";
     let ca = new_ca();
     let verifier = start_incarnation(&ca, 1, 1, 1).await;
-    let [first, duplicate] =
-        [start_incarnation(&ca, 2, 7, 10).await, start_incarnation(&ca, 2, 8, 10).await];
+    let first = start_incarnation(&ca, 2, 7, 10).await;
+    let duplicate = start_incarnation(&ca, 2, 8, 10).await;
     verifier.transport.add_peer(2, DEAD_ADDRESS.to_owned());
     duplicate.transport.add_peer(1, DEAD_ADDRESS.to_owned());
     first.transport.add_peer(1, verifier.transport.local_addr().to_string());

@@ -90,7 +90,7 @@ fn check_expression(expression: &str, metrics: &Metrics) -> Vec<String> {
         };
         labels.extend(metric.labels.keys().map(String::as_str));
         for (label, value) in &selector.matchers {
-            problems.extend(check_matcher(&selector.metric, metric, (label, value)));
+            problems.extend(check_matcher(&selector.metric, metric, label, value));
         }
     }
     let unknown =
@@ -107,7 +107,7 @@ fn metric_of_series<'a>(name: &str, metrics: &'a Metrics) -> Option<&'a Metric> 
     histogram.or_else(|| metrics.get(name).filter(|found| !found.is_histogram))
 }
 
-fn check_matcher(name: &str, metric: &Metric, (label, value): (&str, &str)) -> Vec<String> {
+fn check_matcher(name: &str, metric: &Metric, label: &str, value: &str) -> Vec<String> {
     if BUILTIN_LABELS.contains(&label) {
         return Vec::new();
     }

@@ -170,7 +170,9 @@ fn asset_id_round_trips_and_rejects_malformed_text() {
 
 #[test]
 fn usage_reports_are_idempotent_and_share_the_quota_with_assets() {
-    let (mut usage, mut one, mut other) = Default::default();
+    let mut usage = Default::default();
+    let mut one = Default::default();
+    let mut other = Default::default();
     let report = |bytes, at| crate::UsageReport { bytes, changed_at: Timestamp(at) };
     for arriving in [report(9_000, 2), report(9_000, 2), report(5_000, 1)] {
         apply_usage_report(&mut usage, &mut one, Timestamp(9), arriving);

@@ -69,7 +69,8 @@ impl Conversation {
         &self,
         at: Timestamp,
         user: &UserId,
-        (inviter, invitation): (&UserId, InvitationId),
+        inviter: &UserId,
+        invitation: InvitationId,
         prefetched: &PrefetchedRows,
     ) -> Result<(), Refusal> {
         if self.head.deleted {
@@ -98,16 +99,17 @@ pub(super) fn accept_invitation(
     id: ConversationId,
     at: Timestamp,
     user: &UserId,
-    invitation: (&UserId, InvitationId),
+    inviter: &UserId,
+    invitation: InvitationId,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if conversation.is_member(user) {
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
-    if let Err(refusal) = conversation.check_invitation(at, user, invitation, prefetched) {
+    if let Err(refusal) = conversation.check_invitation(at, user, inviter, invitation, prefetched) {
         return refused(refusal);
     }
-    admit(conversation, id, at, invitation.0, ([user.clone()].into(), false), prefetched)
+    admit(conversation, id, at, inviter, [user.clone()].into(), false, prefetched)
 }
 
 /// Records the revocation, and drops the inviter's records of invitations that have expired.
@@ -115,7 +117,8 @@ pub(super) fn revoke_invitation(
     conversation: &Conversation,
     at: Timestamp,
     by: &UserId,
-    (inviter, invitation): (&UserId, InvitationId),
+    inviter: &UserId,
+    invitation: InvitationId,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     // An inviter who has left may revoke too, because the invitation works again if they return.
@@ -142,7 +145,8 @@ pub(super) fn set_ban(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    (user, banned): (&UserId, bool),
+    user: &UserId,
+    banned: bool,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if let Err(refusal) = authorize(conversation, by, Role::Admin) {
@@ -150,7 +154,7 @@ pub(super) fn set_ban(
     }
     let mut applied = match banned {
         true if by == user => refused(Refusal::NotAllowed),
-        true => remove_member(conversation, id, at, (by, user), prefetched),
+        true => remove_member(conversation, id, at, by, user, prefetched),
         false => outcome_only(Outcome::Accepted(head_info(&conversation.head))),
     };
     let written = applied.writes.departures.get(user).copied();

@@ -55,7 +55,8 @@ pub(super) fn check_not_blocked(
 pub(super) fn set(
     id: ConversationId,
     at: Timestamp,
-    (by, user): (UserId, UserId),
+    by: UserId,
+    user: UserId,
     blocked: bool,
     mut blocks: Blocks,
 ) -> ApplyResult {

@@ -240,7 +240,8 @@ pub(super) fn unload_members(
 /// [`Member::passive`] for all of them.
 pub(super) fn admit(
     conversation: &mut Conversation,
-    (new, passive): (BTreeSet<UserId>, bool),
+    new: BTreeSet<UserId>,
+    passive: bool,
     outbox: Vec<OutboxOp>,
 ) -> ApplyResult {
     let owners_and_admins = conversation.owner_and_admin_count() as u64;
@@ -270,7 +271,8 @@ pub(super) fn remove_member(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    (by, user): (&UserId, &UserId),
+    by: &UserId,
+    user: &UserId,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let Some(member) = conversation.members.get(user) else {
@@ -291,7 +293,7 @@ pub(super) fn remove_member(
     if has_no_successor && channel_head(&mut conversation.head).member_count > 1 {
         return refused(Refusal::LastOwner);
     }
-    end_membership(conversation, id, at, (by, user))
+    end_membership(conversation, id, at, by, user)
 }
 
 /// Removes a deleted user, even if the channel then has no owner.
@@ -304,7 +306,7 @@ pub(super) fn remove_deleted_user(
     match (conversation.head.is_channel(), conversation.is_member(user)) {
         (false, _) => refused(Refusal::NotAllowed),
         (true, false) => outcome_only(Outcome::Accepted(head_info(&conversation.head))),
-        (true, true) => end_membership(conversation, id, at, (user, user)),
+        (true, true) => end_membership(conversation, id, at, user, user),
     }
 }
 
@@ -313,7 +315,8 @@ fn end_membership(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    (by, user): (&UserId, &UserId),
+    by: &UserId,
+    user: &UserId,
 ) -> ApplyResult {
     conversation.members.remove(user);
     let channel = channel_head(&mut conversation.head);
@@ -363,8 +366,10 @@ pub(super) fn purge_members(
 /// Advances the read marker of a member if `is_read`. A confirmation of delivery stores nothing.
 pub(super) fn confirm(
     head: &ConversationHead,
-    (user, device): (&UserId, DeviceId),
-    (seq, is_read): (Seq, bool),
+    user: &UserId,
+    device: DeviceId,
+    seq: Seq,
+    is_read: bool,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let before = *prefetched.channel_members.get(user).expect("every member has a row");

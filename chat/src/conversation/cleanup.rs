@@ -193,7 +193,7 @@ pub(super) fn apply(
                 rows if rows != (cursor.as_ref(), sender_state.as_ref()) => {
                     refused(Refusal::NotAllowed)
                 }
-                _ => remove_device(conversation, user, device, (cursor, sender_state)),
+                _ => remove_device(conversation, user, device, cursor, sender_state),
             }
         }
     }
@@ -237,7 +237,8 @@ fn remove_device(
     conversation: &mut Conversation,
     user: UserId,
     device: DeviceId,
-    (cursor, sender_state): (Option<Cursor>, Option<SenderState>),
+    cursor: Option<Cursor>,
+    sender_state: Option<SenderState>,
 ) -> ApplyResult {
     let before = (conversation.user_progress(&user), conversation.watermarks());
     let mut writes = WriteSet::default();

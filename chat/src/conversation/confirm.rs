@@ -93,17 +93,19 @@ pub(super) fn confirm_changes(
 /// Records that the device has received all messages up to `seq` while it was in the background.
 pub(super) fn confirm_in_background(
     conversation: &mut Conversation,
-    (user, device): (&UserId, DeviceId),
+    user: &UserId,
+    device: DeviceId,
     seq: Seq,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let none = UnreadableRanges::default();
-    confirm(conversation, (user, device), seq, ReadMode::Background, &none, prefetched)
+    confirm(conversation, user, device, seq, ReadMode::Background, &none, prefetched)
 }
 
 pub(super) fn confirm(
     conversation: &mut Conversation,
-    (user, device): (&UserId, DeviceId),
+    user: &UserId,
+    device: DeviceId,
     seq: Seq,
     read: ReadMode,
     ranges: &UnreadableRanges,
@@ -117,7 +119,7 @@ pub(super) fn confirm(
     }
     if conversation.head.is_channel() {
         let is_read = read.is_read();
-        return channel::confirm(&conversation.head, (user, device), (seq, is_read), prefetched);
+        return channel::confirm(&conversation.head, user, device, seq, is_read, prefetched);
     }
     let Some(before) = device_cursor(conversation, user, device) else {
         return refused(Refusal::NoSuchDevice);
@@ -150,7 +152,7 @@ pub(super) fn confirm(
     let monotonic = before.read <= after.read && before.delivered <= after.delivered;
     let monotonic = monotonic && before.public_read <= after.public_read;
     assert!(monotonic || overwritten, "a cursor only moves forward");
-    let has_new_ranges = unreadable::record(conversation, user, (seq, read), ranges);
+    let has_new_ranges = unreadable::record(conversation, user, seq, read, ranges);
     let member_history = has_new_ranges.then(|| user.clone());
     conversation.cursors.insert(device, after.clone());
     let (progress_before, progress_after) =

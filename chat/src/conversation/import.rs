@@ -24,7 +24,8 @@ impl ConversationHead {
 pub(super) fn import(
     state: &mut Option<Conversation>,
     id: ConversationId,
-    (message, sent_at): (SendMessage, Timestamp),
+    message: SendMessage,
+    sent_at: Timestamp,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if prefetched.prior_send.is_some() {

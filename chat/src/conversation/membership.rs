@@ -99,7 +99,9 @@ pub(super) fn create_group(
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
     let outbox = add_to_list_ops(id, new.group, &member_ids);
     let outcome = Outcome::Accepted(head_info(&head));
-    let (sender_states, cursors, member_histories) = Default::default();
+    let sender_states = BTreeMap::new();
+    let cursors = BTreeMap::new();
+    let member_histories = BTreeMap::new();
     *state =
         Some(Conversation::from_parts(head, members, sender_states, cursors, member_histories));
     ApplyResult {
@@ -120,7 +122,8 @@ pub(super) fn add_members(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    (members, passive): (&BTreeSet<UserId>, bool),
+    members: &BTreeSet<UserId>,
+    passive: bool,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if let Err(refusal) = authorize(conversation, by, Role::Admin) {
@@ -135,7 +138,7 @@ pub(super) fn add_members(
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
     match new.iter().try_for_each(|user| prefetched.departure(user).check_addable(passive)) {
-        Ok(()) => admit(conversation, id, at, by, (new, passive), prefetched),
+        Ok(()) => admit(conversation, id, at, by, new, passive, prefetched),
         Err(refusal) => refused(refusal),
     }
 }
@@ -146,7 +149,8 @@ pub(super) fn admit(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    (new, passive): (BTreeSet<UserId>, bool),
+    new: BTreeSet<UserId>,
+    passive: bool,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let ConversationKind::Group { group, .. } = &conversation.head.kind else {
@@ -156,8 +160,8 @@ pub(super) fn admit(
     let returning = new.iter().filter(|user| prefetched.departures.contains_key(*user));
     let departures = returning.map(|user| (user.clone(), Departure::default())).collect();
     let mut applied = match conversation.head.is_channel() {
-        true => channel::admit(conversation, (new, passive), outbox),
-        false => admit_to_group(conversation, id, at, by, (new, passive), outbox),
+        true => channel::admit(conversation, new, passive, outbox),
+        false => admit_to_group(conversation, id, at, by, new, passive, outbox),
     };
     if matches!(applied.outcome, Outcome::Accepted(_)) {
         applied.writes.departures = departures;
@@ -170,7 +174,8 @@ fn admit_to_group(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    (new, passive): (BTreeSet<UserId>, bool),
+    new: BTreeSet<UserId>,
+    passive: bool,
     outbox: Vec<OutboxOp>,
 ) -> ApplyResult {
     let limit = encryption::members_max(&conversation.head);
@@ -194,7 +199,8 @@ pub(super) fn remove_member(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    (by, user): (&UserId, &UserId),
+    by: &UserId,
+    user: &UserId,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let required = match conversation.members.get(user) {
@@ -206,7 +212,7 @@ pub(super) fn remove_member(
         return refused(refusal);
     }
     if conversation.head.is_channel() {
-        return channel::remove_member(conversation, id, at, (by, user), prefetched);
+        return channel::remove_member(conversation, id, at, by, user, prefetched);
     }
     let Some(member) = conversation.members.remove(user) else {
         // Removing a user who has left is recorded once, to defeat the invitations created so far.
@@ -283,7 +289,8 @@ pub(super) fn update(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    (name, custom): (Option<String>, Option<CustomData>),
+    name: Option<String>,
+    custom: Option<CustomData>,
 ) -> ApplyResult {
     if let Err(refusal) = authorize(conversation, by, Role::Admin) {
         return refused(refusal);
@@ -310,7 +317,8 @@ pub(super) fn set_role(
     id: ConversationId,
     at: Timestamp,
     by: &UserId,
-    (user, role): (&UserId, Role),
+    user: &UserId,
+    role: Role,
 ) -> ApplyResult {
     if let Err(refusal) = authorize(conversation, by, Role::Owner) {
         return refused(refusal);

@@ -167,7 +167,8 @@ pub(super) fn set(
 pub(super) fn expire(
     conversation: &mut Conversation,
     at: Timestamp,
-    (up_to, cluster_retention): (Seq, Option<Retention>),
+    up_to: Seq,
+    cluster_retention: Option<Retention>,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if up_to > conversation.head.last_seq {

@@ -56,7 +56,8 @@ pub(super) fn by_member(
 pub(super) fn record(
     conversation: &mut Conversation,
     user: &UserId,
-    (seq, read): (Seq, ReadMode),
+    seq: Seq,
+    read: ReadMode,
     confirmed: &UnreadableRanges,
 ) -> bool {
     if conversation.head.encryption.is_none() || !read.is_read() {

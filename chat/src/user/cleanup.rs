@@ -99,10 +99,10 @@ pub(super) fn apply_to_deleted(
             return super::remove_from_list(user, at, *conversation, *left);
         }
         UserCommand::SetMuted { conversation, muted: false, last_seq } => {
-            return super::lists::set_muted(user, at, *conversation, (false, *last_seq));
+            return super::lists::set_muted(user, at, *conversation, false, *last_seq);
         }
         UserCommand::SetListFlag { conversation, flag, on: false } => {
-            return super::lists::set_flag(user, at, *conversation, (*flag, false));
+            return super::lists::set_flag(user, at, *conversation, *flag, false);
         }
         UserCommand::FinishCleanup { requested, ended_up_to } => {
             return finish(user, at, *requested, *ended_up_to);

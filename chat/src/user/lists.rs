@@ -55,7 +55,8 @@ pub(super) fn set_muted(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
-    (muted, last_seq): (bool, Seq),
+    muted: bool,
+    last_seq: Seq,
 ) -> UserApplyResult {
     let Some(entry) = user.conversations.get_mut(&id) else {
         return refused(Refusal::NoSuchConversation);
@@ -76,7 +77,8 @@ pub(super) fn set_flag(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
-    (flag, on): (ListFlag, bool),
+    flag: ListFlag,
+    on: bool,
 ) -> UserApplyResult {
     let Some(entry) = user.conversations.get_mut(&id) else {
         return refused(Refusal::NoSuchConversation);

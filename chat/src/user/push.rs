@@ -54,7 +54,7 @@ pub(super) fn apply_push(
             mark_pushed(push, at, id, *after, *up_to)
         }
         (Some(push), PushCommand::GiveUp { number, attempts, reason }) => {
-            give_up(push, at, id, *number, (*attempts, reason))
+            give_up(push, at, id, *number, *attempts, reason)
         }
         (Some(push), PushCommand::Replay { from }) => replay(push, at, id, *from),
         (Some(push), PushCommand::RetryDeadLetter { number }) => {
@@ -228,7 +228,8 @@ fn give_up(
     at: Timestamp,
     id: PushId,
     number: u64,
-    (attempts, reason): (u64, &str),
+    attempts: u64,
+    reason: &str,
 ) -> UserApplyResult {
     if push.done == number && push.dead_letters.contains_key(&number) {
         return no_op(at);

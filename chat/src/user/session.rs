@@ -80,7 +80,8 @@ fn evict_device(user: &mut User, at: Timestamp) -> UserWriteSet {
 pub(super) fn admit_device(
     user: &mut User,
     at: Timestamp,
-    (device, name): (DeviceId, &str),
+    device: DeviceId,
+    name: &str,
     issued_at: Timestamp,
     start_seqs: &BTreeMap<ConversationId, Seq>,
 ) -> UserApplyResult {

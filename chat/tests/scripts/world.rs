@@ -445,7 +445,6 @@ impl World {
         }
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match arm per command")]
     fn user_command(
         &mut self,
         id: &UserId,

@@ -182,16 +182,16 @@ async fn request_json<T: DeserializeOwned + 'static>(
     let advice = "check that a node is running there; its address is listen.operations in its \
          configuration file";
     let unavailable = |error| Failure::unavailable(format!("{error}; {advice}"));
-    parse_json_response(
-        address,
-        send_request(address, method, path, token.as_deref(), body).await.map_err(unavailable)?,
-    )
+    let (code, body) =
+        send_request(address, method, path, token.as_deref(), body).await.map_err(unavailable)?;
+    parse_json_response(address, code, body)
 }
 
 /// Parses a successful JSON response, or turns a problem response into a failure.
 fn parse_json_response<T: DeserializeOwned + 'static>(
     address: &Address,
-    (code, body): (u16, Bytes),
+    code: u16,
+    body: Bytes,
 ) -> Result<T, Failure> {
     if (200..300).contains(&code) {
         let malformed =

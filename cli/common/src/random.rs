@@ -14,9 +14,18 @@ pub fn seeded_rng(seed: u64, stream: u64) -> ChaCha8Rng {
     rng
 }
 
-/// Returns a duration of `low_ms..=high_ms` whole milliseconds.
-pub fn duration_between(rng: &mut impl Rng, (low_ms, high_ms): (u64, u64)) -> Duration {
-    Duration::from_millis(rng.random_range(low_ms..=high_ms))
+/// An inclusive range of durations.
+#[derive(Debug, Clone, Copy)]
+pub struct DurationRange {
+    /// The shortest duration.
+    pub low_ms: u64,
+    /// The longest duration.
+    pub high_ms: u64,
+}
+
+/// Returns a duration of whole milliseconds within `range`.
+pub fn duration_between(rng: &mut impl Rng, range: DurationRange) -> Duration {
+    Duration::from_millis(rng.random_range(range.low_ms..=range.high_ms))
 }
 
 /// Returns a random seed from the operating system.

@@ -24,11 +24,17 @@ impl ShutdownSignals {
     pub fn listen() -> Result<ShutdownSignals, Failure> {
         let listen = |kind: SignalKind| signal(kind).map_err(Failure::internal);
         let interrupt = listen(SignalKind::interrupt())?;
-        let others = [listen(SignalKind::terminate())?, listen(SignalKind::hangup())?];
+        let terminate = listen(SignalKind::terminate())?;
+        let hangup = listen(SignalKind::hangup())?;
         let immediate = CancellationToken::new();
         let graceful = immediate.child_token();
-        let task =
-            tokio::spawn(handle_signals(interrupt, others, graceful.clone(), immediate.clone()));
+        let task = tokio::spawn(handle_signals(
+            interrupt,
+            terminate,
+            hangup,
+            graceful.clone(),
+            immediate.clone(),
+        ));
         Ok(ShutdownSignals { graceful, immediate, task })
     }
 }
@@ -41,7 +47,8 @@ impl Drop for ShutdownSignals {
 
 async fn handle_signals(
     mut interrupt: Signal,
-    [mut terminate, mut hangup]: [Signal; 2],
+    mut terminate: Signal,
+    mut hangup: Signal,
     graceful: CancellationToken,
     immediate: CancellationToken,
 ) {

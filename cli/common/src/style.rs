@@ -99,11 +99,22 @@ pub fn can_redraw() -> bool {
     std::io::stdout().is_terminal() && !is_dumb()
 }
 
+/// The size of a terminal, or of a part of it.
+#[derive(Debug, Clone, Copy)]
+pub struct TerminalSize {
+    /// The number of columns.
+    pub width: usize,
+    /// The number of rows.
+    pub height: usize,
+}
+
 /// Returns the terminal's columns and rows, or 80 × 24 if they are unknown.
-pub fn size() -> (usize, usize) {
+pub fn size() -> TerminalSize {
     match crossterm::terminal::size() {
-        Ok((width @ 1.., height @ 1..)) => (width.into(), height.into()),
-        _ => (80, 24),
+        Ok((width @ 1.., height @ 1..)) => {
+            TerminalSize { width: width.into(), height: height.into() }
+        }
+        _ => TerminalSize { width: 80, height: 24 },
     }
 }
 

@@ -12,7 +12,7 @@ use client::{
     SendReceipt,
 };
 use common::exit::{Exit, Failure};
-use common::random::duration_between;
+use common::random::{DurationRange, duration_between};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom as _;
@@ -46,7 +46,7 @@ const DISPLAY_INTERVAL: Duration = Duration::from_millis(400);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SendRate {
     /// Shortest and longest pause between two messages of one bot, in milliseconds.
-    pub(crate) pause_ms: (u64, u64),
+    pub(crate) pause: DurationRange,
 }
 
 /// State shared by all bots.
@@ -126,7 +126,7 @@ impl SharedBotState {
             Ok(sending) => {
                 drop(log);
                 self.dashboard.lock().sent += 1;
-                Some(Box::pin(async move { (tag, sent_at, sending.await) }))
+                Some(Box::pin(async move { CompletedSend { tag, sent_at, result: sending.await } }))
             }
             Err(SendError::OutboxFull) => {
                 log.cancel_send(tag);
@@ -151,7 +151,8 @@ impl SharedBotState {
         }
     }
 
-    fn on_send_result(&self, (tag, sent_at, result): CompletedSend) {
+    fn on_send_result(&self, send: CompletedSend) {
+        let CompletedSend { tag, sent_at, result } = send;
         let at = self.clock.now();
         let outcome = match &result {
             Ok(receipt) => SendOutcome::Acked { seq: receipt.seq.0 },
@@ -196,7 +197,12 @@ impl SharedBotState {
     }
 }
 
-type CompletedSend = (MessageTag, Duration, Result<SendReceipt, SendError>);
+struct CompletedSend {
+    tag: MessageTag,
+    sent_at: Duration,
+    result: Result<SendReceipt, SendError>,
+}
+
 type SendFuture = BoxFuture<'static, CompletedSend>;
 
 /// A connected bot that has not been started yet.
@@ -260,7 +266,7 @@ async fn send_loop(
         tokio::select! {
             Some(result) = in_flight.next() => shared.on_send_result(result),
             () = sleep_until(next_at), if may_send => {
-                next_at = Instant::now() + duration_between(&mut rng, rate.pause_ms);
+                next_at = Instant::now() + duration_between(&mut rng, rate.pause);
                 let chat = *conversations.choose(&mut rng).expect("every bot has a conversation");
                 in_flight.extend(shared.send(&client, bot, chat, &mut rng));
             }

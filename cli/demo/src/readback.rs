@@ -57,11 +57,7 @@ pub(crate) async fn read_all(
             let reader = readers.iter().find(|reader| conversation.members.contains(&reader.bot));
             let reader = reader.expect("every conversation has a reader");
             reads.push(read_linearizable_and_local(
-                http,
-                roster,
-                reader,
-                (id, node),
-                (chat, base[chat]),
+                http, roster, reader, id, node, chat, base[chat],
             ));
         }
         per_node.push(stream::iter(reads).buffered(CONCURRENCY_PER_NODE).try_concat());
@@ -75,8 +71,10 @@ async fn read_linearizable_and_local(
     http: &Client,
     roster: &Roster,
     reader: &ReaderBot,
-    (id, node): (u64, SocketAddr),
-    (chat, base): (ChatIndex, u64),
+    id: u64,
+    node: SocketAddr,
+    chat: ChatIndex,
+    base: u64,
 ) -> Result<Vec<ReplicaHistory>, ReadError> {
     let read = |local| HistoryRead {
         http,

@@ -11,6 +11,7 @@ use chat::UserId;
 use client::{AdminClient, Client, Credentials};
 use common::context::{self, Context};
 use common::exit::Failure;
+use common::random::DurationRange;
 use common::{operations, random};
 use futures::future::{join_all, try_join, try_join_all};
 use parking_lot::Mutex;
@@ -50,9 +51,9 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The normal rate: at most about a hundred messages per second in total.
-const NORMAL_RATE: SendRate = SendRate { pause_ms: (40, 160) };
+const NORMAL_RATE: SendRate = SendRate { pause: DurationRange { low_ms: 40, high_ms: 160 } };
 /// The rate for a long-running cluster that others use: about one message per second in total.
-const BACKGROUND_RATE: SendRate = SendRate { pause_ms: (3000, 9000) };
+const BACKGROUND_RATE: SendRate = SendRate { pause: DurationRange { low_ms: 3000, high_ms: 9000 } };
 
 /// One run of the demo.
 pub(crate) struct DemoRun<'a> {

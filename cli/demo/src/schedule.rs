@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::random::{duration_between, seeded_rng};
+use common::random::{DurationRange, duration_between, seeded_rng};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
@@ -47,12 +47,12 @@ pub(crate) struct PlannedFault {
 const RECOVERY_TIME: Duration = Duration::from_millis(1500);
 /// Range of a fault's duration. Nodes declare a peer dead after 400 ms, so a shorter fault might go
 /// unnoticed.
-const DURATION_MS: (u64, u64) = (1500, 3000);
+const DURATION: DurationRange = DurationRange { low_ms: 1500, high_ms: 3000 };
 /// Range of the pause between faults. Sends started up to 2 s after a fault count towards its
 /// stall, so the pause is longer than that.
-const PAUSE_MS: (u64, u64) = (2200, 3500);
+const PAUSE: DurationRange = DurationRange { low_ms: 2200, high_ms: 3500 };
 /// Range of the pause before the first fault, in which the bots start sending.
-const FIRST_PAUSE_MS: (u64, u64) = (1000, 1600);
+const FIRST_PAUSE: DurationRange = DurationRange { low_ms: 1000, high_ms: 1600 };
 /// The shortest run that includes a fault for every seed.
 pub(crate) const RUN_TIME_MIN: Duration = Duration::from_secs(5);
 
@@ -70,14 +70,14 @@ impl FaultSchedule {
     /// Returns the next fault. Kills and partitions alternate. The first of each kind hits the
     /// busiest leader; later ones may hit any node.
     pub(crate) fn next_fault(&mut self, nodes: usize) -> PlannedFault {
-        let pause_ms = if self.generated == 0 { FIRST_PAUSE_MS } else { PAUSE_MS };
-        let pause = duration_between(&mut self.rng, pause_ms);
+        let range = if self.generated == 0 { FIRST_PAUSE } else { PAUSE };
+        let pause = duration_between(&mut self.rng, range);
         let kind =
             if self.generated.is_multiple_of(2) { FaultKind::Kill } else { FaultKind::Partition };
         let index = self.rng.random_range(0..nodes);
         let busiest = self.generated < 2 || self.rng.random_ratio(2, 3);
         let target = if busiest { FaultTarget::BusiestLeader } else { FaultTarget::Node(index) };
-        let duration = duration_between(&mut self.rng, DURATION_MS);
+        let duration = duration_between(&mut self.rng, DURATION);
         self.generated += 1;
         PlannedFault { pause, kind, target, duration }
     }
@@ -88,7 +88,7 @@ impl PlannedFault {
     /// even the shortest fault does not fit.
     pub(crate) fn fit_within(mut self, remaining: Duration) -> Option<PlannedFault> {
         let available = remaining.checked_sub(self.pause + RECOVERY_TIME)?;
-        if available < Duration::from_millis(DURATION_MS.0) {
+        if available < Duration::from_millis(DURATION.low_ms) {
             return None;
         }
         self.duration = self.duration.min(available);

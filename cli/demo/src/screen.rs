@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use common::style::{self, Painter};
+use common::style::{self, Painter, TerminalSize};
 use crossterm::{
     cursor::{MoveToColumn, MoveUp},
     queue,
@@ -100,7 +100,7 @@ async fn run_live(
     let mut above = 0;
     loop {
         let is_last = stop.is_cancelled();
-        let (width, height) = style::size();
+        let TerminalSize { width, height } = style::size();
         let (instructions, lines) = {
             let mut dashboard = dashboard.lock();
             dashboard.take_log();
@@ -111,7 +111,15 @@ async fn run_live(
             above += instructions.iter().map(|line| wrapped_rows(line, width)).sum::<usize>();
             let rows_min = height.min(view::min_height(&dashboard));
             let available_rows = height.saturating_sub(above).max(rows_min);
-            (instructions, view::render(&dashboard, clock.now(), (width, available_rows), paint))
+            (
+                instructions,
+                view::render(
+                    &dashboard,
+                    clock.now(),
+                    TerminalSize { width, height: available_rows },
+                    paint,
+                ),
+            )
         };
         detect_broken_pipe(redraw(&instructions, &lines, drawn), &output_closed);
         drawn = lines.len();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::style::{Painter, Span, TextStyle, truncate_to_width};
+use common::style::{Painter, Span, TerminalSize, TextStyle, truncate_to_width};
 
 use super::{
     dashboard::{Dashboard, FaultRow, NodeRow, NodeState, Phase},
@@ -23,9 +23,10 @@ pub(crate) fn min_height(board: &Dashboard) -> usize {
 pub(crate) fn render(
     board: &Dashboard,
     now: Duration,
-    (width, height): (usize, usize),
+    size: TerminalSize,
     paint: Painter,
 ) -> Vec<String> {
+    let TerminalSize { width, height } = size;
     let width = width.clamp(20, WIDTH_MAX);
     let mut lines: Vec<Vec<Span>> = vec![headline(board, now), vec![]];
     lines.extend(board.nodes.iter().map(node_line));
@@ -242,7 +243,13 @@ mod tests {
         board.nodes[1].state = NodeState::Dead;
         board.record_ack(Duration::from_secs(4), Duration::from_millis(4600));
         board.mark_fault_effective(fault);
-        let drawn = render(&board, Duration::from_secs(5), (100, 40), Painter(false)).join("\n");
+        let drawn = render(
+            &board,
+            Duration::from_secs(5),
+            TerminalSize { width: 100, height: 40 },
+            Painter(false),
+        )
+        .join("\n");
         for part in
             ["00:05 of 00:30", "node 2  down", "kill -9  node 2", "600 ms", "active", "ada: hello"]
         {
@@ -255,7 +262,9 @@ mod tests {
         let mut board = board();
         board.nodes[0].shards = 9;
         board.nodes[0].remote_shards = 8;
-        let drawn = render(&board, Duration::ZERO, (100, 40), Painter(false)).join("\n");
+        let drawn =
+            render(&board, Duration::ZERO, TerminalSize { width: 100, height: 40 }, Painter(false))
+                .join("\n");
         assert!(drawn.contains("holds  8 of 16") && drawn.matches("holds").count() == 1, "{drawn}");
     }
 
@@ -272,7 +281,12 @@ mod tests {
         board.nodes.extend(board.nodes.clone());
         let height_min = min_height(&board);
         for (width, height) in [(20, 5), (80, height_min), (80, 24), (200, 60), (0, 0)] {
-            let lines = render(&board, Duration::from_secs(60), (width, height), Painter(false));
+            let lines = render(
+                &board,
+                Duration::from_secs(60),
+                TerminalSize { width, height },
+                Painter(false),
+            );
             assert!(lines.len() < height.max(2), "{width} x {height}");
             let widest = lines.iter().map(|line| display_width(line)).max();
             assert!(widest <= Some(width.max(20)), "{width} x {height}");

@@ -117,7 +117,7 @@ pub(crate) async fn split_shard(args: SplitShardArgs) -> CommandResult {
     let (first_slot, last_slot) = slots.or(upper_half).unzip();
     let request = SplitShardRequest { first_slot, last_slot, dry_run };
     let split = cluster.split_shard(shard, &request).await.map_err(|error| match upper_half {
-        Some(slots) => split_failure(error, shard, slots),
+        Some((first, last)) => split_failure(error, shard, first, last),
         None => error.into(),
     })?;
     print_response(&admin, &split, |split| {
@@ -144,7 +144,7 @@ fn inclusive_slots(shard: &ShardPlacement) -> (u16, u16) {
 /// Maps the error of a split without `--slots`. If the outcome is unknown, the message gives the
 /// idempotent command to retry with, because repeating the original command could halve the shard
 /// again.
-fn split_failure(error: RestError, shard: u32, (first, last): (u16, u16)) -> Failure {
+fn split_failure(error: RestError, shard: u32, first: u16, last: u16) -> Failure {
     let RestError::Unknown(_) = error else { return error.into() };
     let retry_hint =
         format!("retry safely with `synod shard split {shard} --slots {first}-{last}`");
@@ -157,13 +157,12 @@ mod tests {
 
     #[test]
     fn split_with_unknown_outcome_suggests_an_idempotent_retry() {
-        let slots = (3584, 4095);
-        let failure = split_failure(RestError::Unknown("no answer".to_owned()), 4, slots);
+        let failure = split_failure(RestError::Unknown("no answer".to_owned()), 4, 3584, 4095);
         assert_eq!(failure.exit, Exit::Partial, "repeating the original command is not safe");
         assert!(failure.message.contains("synod shard split 4 --slots 3584-4095"), "{failure}");
         let unavailable = RestError::Unavailable("connection refused".to_owned());
         assert_eq!(
-            split_failure(unavailable, 4, slots).exit,
+            split_failure(unavailable, 4, 3584, 4095).exit,
             Exit::Unavailable,
             "the request had no effect"
         );

@@ -119,18 +119,22 @@ fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
 /// Returns the number of asset files and their total bytes, or `None` if the directory does not
 /// exist.
 fn asset_totals(dir: &Path) -> Option<(u64, u64)> {
-    fn add(dir: &Path, sum: &mut (u64, u64)) {
+    fn add(dir: &Path, files: &mut u64, bytes: &mut u64) {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             match entry.metadata() {
-                Ok(metadata) if metadata.is_dir() => add(&entry.path(), sum),
-                Ok(metadata) => *sum = (sum.0 + 1, sum.1 + metadata.len()),
+                Ok(metadata) if metadata.is_dir() => add(&entry.path(), files, bytes),
+                Ok(metadata) => {
+                    *files += 1;
+                    *bytes += metadata.len();
+                }
                 Err(_) => {}
             }
         }
     }
-    let mut sum = (0, 0);
-    add(dir, &mut sum);
-    dir.is_dir().then_some(sum)
+    let mut files = 0;
+    let mut bytes = 0;
+    add(dir, &mut files, &mut bytes);
+    dir.is_dir().then_some((files, bytes))
 }
 
 /// Returns the node id, which is the second half of the journal's identity.

@@ -338,7 +338,7 @@ impl RestClient {
         let node =
             node.ok_or_else(|| RestError::Unavailable("no node is configured".to_owned()))?;
         let request =
-            self.http.transfer(Method::GET, node, path, bearer, (0, futures::stream::empty()));
+            self.http.transfer(Method::GET, node, path, bearer, 0, futures::stream::empty());
         let (head, mut chunks) = request.await.map_err(unavailable)?.into_parts();
         if !head.status.is_success() {
             let body = chunks.try_next().await.map_err(unavailable)?.unwrap_or_default();

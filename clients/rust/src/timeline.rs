@@ -102,7 +102,8 @@ pub(crate) fn unreadable(
     store: &mut dyn Store,
     conversation: ConversationId,
     user: &UserId,
-    (first, last): (Seq, Seq),
+    first: Seq,
+    last: Seq,
 ) -> Result<UnreadableRanges, StoreError> {
     let end = last.0.saturating_add(1);
     let limit = usize::try_from(end.saturating_sub(first.0)).unwrap_or(usize::MAX);

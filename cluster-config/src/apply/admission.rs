@@ -50,7 +50,8 @@ pub(super) fn add_join_token(
 pub(super) fn admit(
     config: &mut ClusterConfig,
     at_ms: u64,
-    (secret, identity): (Fingerprint, Fingerprint),
+    secret: Fingerprint,
+    identity: Fingerprint,
     spec: &NodeSpec,
     max_level: FeatureLevel,
 ) -> CommandResult {

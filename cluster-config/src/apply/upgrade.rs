@@ -10,7 +10,8 @@ use crate::{ClusterConfig, Event, FeatureLevel, NodeId, RaisedLevel, Refusal};
 /// Raises the feature level. Returns `None` if the cluster is already at `to`.
 pub(super) fn raise_level(
     config: &mut ClusterConfig,
-    (from, to): (FeatureLevel, FeatureLevel),
+    from: FeatureLevel,
+    to: FeatureLevel,
     release: &str,
     max_levels: &BTreeMap<NodeId, FeatureLevel>,
 ) -> Result<Option<Event>, Refusal> {

@@ -13,7 +13,7 @@ mod known_seqs;
 mod membership;
 
 pub(crate) use attempts::SendAttempts;
-pub(crate) use known_seqs::KnownSeqs;
+pub(crate) use known_seqs::{KnownSeq, KnownSeqs};
 pub(crate) use membership::{MembershipChange, Memberships};
 
 /// The first observation of the message at a seq.

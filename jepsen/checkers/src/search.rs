@@ -91,7 +91,8 @@ fn sample(history: &History, attempts: &SendAttempts) -> Vec<(u32, Vec<TimedOp>)
         let number = |entry| attempts.for_entry(*conv, entry).map_or(u32::MAX, |(index, _)| index);
         let messages = entries.iter().map(number).collect();
         let first = entries.first().map_or(*after, |entry| entry.seq.saturating_sub(1));
-        let (Ok(after), invoked_at) = (usize::try_from(first), history.invoked_at(op)) else {
+        let invoked_at = history.invoked_at(op);
+        let Ok(after) = usize::try_from(first) else {
             continue;
         };
         let action = LogAction::Read {

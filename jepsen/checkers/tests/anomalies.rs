@@ -905,21 +905,21 @@ fn detects_plaintext_secrets() {
 #[test]
 fn key_epochs_behave_as_compare_and_set() {
     let mut builder = complete_history();
-    builder.commit("c", "alice/1", (0, 10), OpKind::Ok, Some(2));
-    builder.commit("c", "bob/1", (0, 11), OpKind::Fail, None);
-    builder.commit("c", "bob/1", (1, 12), OpKind::Ok, Some(4));
+    builder.commit("c", "alice/1", 0, 10, OpKind::Ok, Some(2));
+    builder.commit("c", "bob/1", 0, 11, OpKind::Fail, None);
+    builder.commit("c", "bob/1", 1, 12, OpKind::Ok, Some(4));
     for (seq, epoch) in [(1, 0), (3, 1), (5, 1), (5, 2)] {
         builder.observe(OpValue::MessageEpoch { conv: builder.conv("c"), seq, epoch });
     }
     assert_valid(builder.clone());
     let mut conflicting = builder.clone();
-    conflicting.commit("c", "bob/1", (1, 13), OpKind::Ok, Some(4));
+    conflicting.commit("c", "bob/1", 1, 13, OpKind::Ok, Some(4));
     assert_anomaly(conflicting, "epoch", "two-commits");
     let mut gap = builder.clone();
-    gap.commit("c", "bob/1", (3, 13), OpKind::Ok, Some(6));
+    gap.commit("c", "bob/1", 3, 13, OpKind::Ok, Some(6));
     assert_anomaly(gap, "epoch", "epoch-gap");
     let mut stale = builder.clone();
-    stale.commit("c", "bob/1", (2, 13), OpKind::Fail, None);
+    stale.commit("c", "bob/1", 2, 13, OpKind::Fail, None);
     assert_anomaly(stale, "epoch", "false-stale");
     builder.observe(OpValue::MessageEpoch { conv: builder.conv("c"), seq: 1, epoch: 1 });
     assert_anomaly(builder, "epoch", "wrong-epoch");
@@ -930,8 +930,8 @@ fn key_epochs_behave_as_compare_and_set() {
 fn rekeyed_history() -> HistoryBuilder {
     let mut builder = membership_history();
     builder.final_reads("g");
-    builder.commit("g", "alice/1", (0, 10), OpKind::Ok, Some(1));
-    builder.commit("g", "bob/1", (1, 11), OpKind::Ok, Some(4));
+    builder.commit("g", "alice/1", 0, 10, OpKind::Ok, Some(1));
+    builder.commit("g", "bob/1", 1, 11, OpKind::Ok, Some(4));
     for (seq, epoch) in [(1, 0), (2, 1), (4, 1), (5, 2)] {
         builder.observe(OpValue::MessageEpoch { conv: builder.conv("g"), seq, epoch });
     }
@@ -952,7 +952,7 @@ fn detects_message_that_removed_member_could_decrypt() {
 fn indeterminate_key_commit_is_looked_up_in_log() {
     let build = |hash: u64, epoch: u64| {
         let mut builder = complete_history();
-        builder.commit("c", "alice/1", (0, hash), OpKind::Info, None);
+        builder.commit("c", "alice/1", 0, hash, OpKind::Info, None);
         builder.observe(OpValue::MessageEpoch { conv: builder.conv("c"), seq: 5, epoch });
         builder
     };
@@ -962,7 +962,7 @@ fn indeterminate_key_commit_is_looked_up_in_log() {
     let analysis = analyze(&build(12, 1).finish(), &Expectations::default());
     assert_eq!(analysis.checks["epoch"].outcome(), Outcome::Unknown, "the commit's seq is unknown");
     let mut lost = build(12, 1);
-    lost.commit("c", "bob/1", (0, 13), OpKind::Ok, Some(4));
+    lost.commit("c", "bob/1", 0, 13, OpKind::Ok, Some(4));
     assert_valid(lost);
 }
 
@@ -971,15 +971,15 @@ fn detects_altered_lost_and_dangling_assets() {
     let mut builder = complete_history();
     let asset = builder.asset("a");
     builder.upload(asset, 5, OpKind::Ok);
-    builder.fetch(asset, (5, false), OpKind::Ok, false);
-    builder.fetch(asset, (0, true), OpKind::Ok, true);
+    builder.fetch(asset, 5, false, OpKind::Ok, false);
+    builder.fetch(asset, 0, true, OpKind::Ok, true);
     builder.observe(OpValue::AssetReference { conv: builder.conv("c"), seq: 3, asset });
     assert_valid(builder.clone());
     let mut other = builder.clone();
-    other.fetch(asset, (6, false), OpKind::Ok, false);
+    other.fetch(asset, 6, false, OpKind::Ok, false);
     assert_anomaly(other, "media", "other-bytes");
     let mut lost = builder.clone();
-    lost.fetch(asset, (0, false), OpKind::Fail, true);
+    lost.fetch(asset, 0, false, OpKind::Fail, true);
     assert_anomaly(lost, "media", "lost-asset");
     let unacknowledged = builder.asset("b");
     builder.observe(OpValue::AssetReference {
@@ -1017,10 +1017,10 @@ fn run_is_unknown_with_too_few_ops_or_idle_required_checker() {
 fn history_round_trips_and_bad_line_is_reported_by_number() {
     let mut builder = complete_history();
     builder.fault("kill", FaultPhase::Installed, true);
-    builder.commit("c", "alice/1", (0, 10), OpKind::Ok, Some(2));
+    builder.commit("c", "alice/1", 0, 10, OpKind::Ok, Some(2));
     let asset = builder.asset("a");
     builder.upload(asset, sample_hash(5), OpKind::Ok);
-    builder.fetch(asset, (5, true), OpKind::Ok, true);
+    builder.fetch(asset, 5, true, OpKind::Ok, true);
     builder.send_failed("bob/1", "c", 9, "unavailable");
     builder.change("c", "bob/1", 7, OpKind::Ok, 1);
     builder.observe(OpValue::FinalChange {

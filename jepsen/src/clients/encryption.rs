@@ -220,7 +220,7 @@ pub(super) fn record_key_epochs(shared: &SharedState) {
                 duplicate: false,
                 error: None,
             };
-            shared.recorder.inner().record(started_at, process, kind, (0, OpTransport::None), sent);
+            shared.recorder.inner().record(started_at, process, kind, 0, OpTransport::None, sent);
         }
         let context = OpContext {
             process: shared.recorder.new_process(),

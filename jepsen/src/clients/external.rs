@@ -183,7 +183,8 @@ impl ExternalClient {
             if let Some(chat) = chat {
                 self.record_delivery(
                     connection,
-                    (chat, seq),
+                    chat,
+                    seq,
                     text("senderId"),
                     id,
                     text("messageText"),
@@ -208,7 +209,8 @@ impl ExternalClient {
     fn record_delivery(
         &self,
         connection: u32,
-        (chat, seq): (usize, u64),
+        chat: usize,
+        seq: u64,
         sender: &str,
         id: &str,
         text: &str,

@@ -125,7 +125,7 @@ async fn read_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
             1 => (ReadLevel::AtLeast(head), head.saturating_sub(READ_BEHIND_HEAD)),
             _ => (ReadLevel::Linearizable, head.saturating_sub(READ_BEHIND_HEAD)),
         };
-        if read_page(&shared, &mut process, (chat, actor, node), (level, after)).await {
+        if read_page(&shared, &mut process, chat, actor, node, level, after).await {
             process = shared.recorder.new_process();
         }
     }
@@ -135,8 +135,11 @@ async fn read_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
 async fn read_page(
     shared: &SharedState,
     process: &mut u32,
-    (chat, actor, node): (usize, usize, usize),
-    (level, after): (ReadLevel, u64),
+    chat: usize,
+    actor: usize,
+    node: usize,
+    level: ReadLevel,
+    after: u64,
 ) -> bool {
     let conv = shared.conv_refs[chat];
     let device = shared.slots[actor].device;

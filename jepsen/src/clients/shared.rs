@@ -86,8 +86,12 @@ pub(crate) struct SharedState {
 
 impl SharedState {
     pub(crate) fn new(
-        (plan, population, slots): (ClientsPlan, Population, Vec<ClientSlot>),
-        (recorder, ca_pem, tls): (HistoryRecorder, Vec<u8>, ClientTls),
+        plan: ClientsPlan,
+        population: Population,
+        slots: Vec<ClientSlot>,
+        recorder: HistoryRecorder,
+        ca_pem: Vec<u8>,
+        tls: ClientTls,
         phase: watch::Receiver<RunPhase>,
     ) -> Self {
         let conv_refs = population
@@ -100,7 +104,6 @@ impl SharedState {
         let heads = population.chats.iter().map(|_| AtomicU64::new(0)).collect();
         let rate_limiter = RateLimiter::start(plan.workload.rate.max(1));
         let http = http::Client::with_timeout(tls, Duration::from_secs(6));
-        let (assets, ciphertexts) = Default::default();
         Self {
             plan,
             population,
@@ -111,8 +114,8 @@ impl SharedState {
             phase,
             ca_pem,
             http,
-            assets,
-            ciphertexts,
+            assets: Default::default(),
+            ciphertexts: Default::default(),
             chat_indexes,
             heads,
         }

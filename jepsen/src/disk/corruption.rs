@@ -52,7 +52,8 @@ fn collect(
     found: &mut Vec<(PathBuf, u64)>,
 ) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let (path, Ok(metadata)) = (entry.path(), entry.metadata()) else { continue };
+        let path = entry.path();
+        let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_dir() && depth > 0 {
             collect(root, &path, accept, depth - 1, found);
         } else if metadata.is_file() && metadata.len() > 0 {

@@ -37,10 +37,11 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
     fn measure_change(
         &mut self,
         cluster: &mut LocalCluster,
-        (name, involved): (&str, &[u64]),
+        name: &str,
+        involved: &[u64],
         action: impl FnOnce(&mut LocalCluster) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.measure(cluster, (name, involved), StepKind::Change, action)
+        self.measure(cluster, name, involved, StepKind::Change, action)
     }
 
     /// Waits for the baseline period, then runs and measures `action`.
@@ -51,7 +52,8 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
     fn measure(
         &mut self,
         cluster: &mut LocalCluster,
-        (name, involved): (&str, &[u64]),
+        name: &str,
+        involved: &[u64],
         kind: StepKind,
         action: impl FnOnce(&mut LocalCluster) -> Result<(), String>,
     ) -> Result<(), String> {
@@ -151,10 +153,10 @@ pub(super) fn run(
             return Ok(());
         }
     }
-    runner.measure_change(cluster, ("grow from three to five", &[]), LocalCluster::grow)?;
+    runner.measure_change(cluster, "grow from three to five", &[], LocalCluster::grow)?;
     transfer_leadership(args, cluster, &mut runner)?;
-    runner.measure_change(cluster, ("drain node 1", &[1]), |cluster| drain(cluster))?;
-    runner.measure_change(cluster, ("undrain node 1", &[1]), |cluster| {
+    runner.measure_change(cluster, "drain node 1", &[1], |cluster| drain(cluster))?;
+    runner.measure_change(cluster, "undrain node 1", &[1], |cluster| {
         cluster.admin(&["node", "undrain", "1"])?;
         cluster.wait_for_rebalance()
     })?;
@@ -163,7 +165,7 @@ pub(super) fn run(
     if !args.partitions {
         decommission(cluster, &mut runner)?;
     }
-    runner.measure_change(cluster, ("split shard 1", &[]), |cluster| {
+    runner.measure_change(cluster, "split shard 1", &[], |cluster| {
         let new_shard = cluster.admin(&["shard", "split", "1"])?["to"].to_string();
         cluster.wait_until("the new shard has a leader", |cluster| {
             let shard = cluster.admin(&["shard", "show", &new_shard])?;
@@ -171,7 +173,7 @@ pub(super) fn run(
         })?;
         cluster.wait_for_rebalance()
     })?;
-    runner.measure_change(cluster, ("rotate the CA", &[]), |cluster| rotate_ca(cluster))?;
+    runner.measure_change(cluster, "rotate the CA", &[], |cluster| rotate_ca(cluster))?;
     rolling_restart(cluster, &mut runner)?;
     kill_each_node(args, cluster, &mut runner)?;
     if args.partitions {
@@ -215,7 +217,7 @@ fn kill_each_node<T: FnMut(StepResult)>(
     for node in cluster.node_ids().into_iter().cycle().take(args.kills as usize) {
         let stored = checks::stored_groups(cluster, node)?;
         let name = format!("kill node {node}");
-        runner.measure(cluster, (&name, &[node]), StepKind::Kill, |cluster| {
+        runner.measure(cluster, &name, &[node], StepKind::Kill, |cluster| {
             cluster.kill(node);
             Ok(())
         })?;
@@ -232,7 +234,7 @@ fn decommission<T: FnMut(StepResult)>(
     cluster: &mut LocalCluster,
     runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
-    runner.measure_change(cluster, ("decommission node 2: four are left", &[2]), |cluster| {
+    runner.measure_change(cluster, "decommission node 2: four are left", &[2], |cluster| {
         cluster.admin(&["node", "decommission", "2"])?;
         wait_until_removed(cluster, 2)
     })?;
@@ -274,7 +276,7 @@ fn replace<T: FnMut(StepResult)>(
         cluster.destroy(node);
         Ok(())
     })?;
-    runner.measure(cluster, (&format!("replace node {node}"), &[]), kind, |cluster| {
+    runner.measure(cluster, &format!("replace node {node}"), &[], kind, |cluster| {
         let token = cluster.create_token(&["node", "replace", &node.to_string()])?;
         cluster.join(&token)?;
         wait_until_removed(cluster, node)
@@ -290,7 +292,7 @@ fn rolling_restart<T: FnMut(StepResult)>(
         false => "rolling restart",
     };
     let all = cluster.node_ids();
-    runner.measure_change(cluster, (name, &all[..1]), |cluster| {
+    runner.measure_change(cluster, name, &all[..1], |cluster| {
         for node in all.iter().copied() {
             cluster.admin(&["node", "drain", &node.to_string()])?;
             wait_until_leads_nothing(cluster, node)?;
@@ -349,7 +351,7 @@ fn transfer_leadership<T: FnMut(StepResult)>(
         let to =
             *next.filter(|to| **to != current).ok_or("no other voter to transfer leadership to")?;
         let name = format!("transfer from node {current} to node {to}");
-        runner.measure(cluster, (&name, &[current, to]), StepKind::LeaderTransfer, |cluster| {
+        runner.measure(cluster, &name, &[current, to], StepKind::LeaderTransfer, |cluster| {
             cluster.admin(&["shard", "transfer", "1", "--to", &to.to_string()])?;
             cluster.wait_until("the target node is the leader", |cluster| {
                 Ok(leader(cluster, "1")? == to)

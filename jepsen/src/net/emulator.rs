@@ -99,7 +99,9 @@ impl LinkEmulator {
         switch.ip(&format!("link set dev m{name} up"))?;
         switch.ip(&format!("link set dev a{name} master m{name} up"))?;
         switch.ip(&format!("link set dev b{name} master {bridge} up"))?;
-        let (profile, counters, stop) = <(Arc<_>, Arc<LinkCounters>, Arc<AtomicBool>)>::default();
+        let profile = Arc::default();
+        let counters = Arc::new(LinkCounters::default());
+        let stop = Arc::new(AtomicBool::new(false));
         let forwarder = FrameForwarder {
             profile: Arc::clone(&profile),
             counters: Arc::clone(&counters),

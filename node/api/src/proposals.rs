@@ -37,7 +37,8 @@ impl ApiState {
     pub(crate) async fn check_applied(
         &self,
         id: ConversationId,
-        (by, users): (&UserId, &[UserId]),
+        by: &UserId,
+        users: &[UserId],
         proposed: &ProposalResult,
         is_applied: impl Fn(&Roster) -> bool,
     ) -> Result<(), Problem> {

@@ -37,7 +37,8 @@ pub(crate) struct Route {
 impl Route {
     /// Takes the result of `routes!` for a single handler. The rate limit class is derived from the
     /// HTTP method.
-    pub(crate) fn new((schemas, description, handler): UtoipaMethodRouter<Arc<ApiState>>) -> Self {
+    pub(crate) fn new(router: UtoipaMethodRouter<Arc<ApiState>>) -> Self {
+        let (schemas, description, handler) = router;
         let (path, item) = description.paths.iter().next().expect("a handler has a path");
         let methods = [
             ("GET", &item.get, RequestClass::Read),

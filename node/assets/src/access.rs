@@ -80,7 +80,7 @@ impl AssetService {
         };
         let asset = asset.filter(|asset| !asset.withdrawn);
         let asset = asset.ok_or_else(|| Problem::new(ProblemCode::NotFound, "asset not found"))?;
-        if asset.owner == *user || self.is_visible_to(user, (id, &asset), linearizable).await? {
+        if asset.owner == *user || self.is_visible_to(user, id, &asset, linearizable).await? {
             return Ok(asset);
         }
         Err(Problem::from_code(ProblemCode::AssetNotAccessible))
@@ -91,7 +91,8 @@ impl AssetService {
     async fn is_visible_to(
         &self,
         user: &UserId,
-        (asset_id, asset): (AssetId, &Asset),
+        asset_id: AssetId,
+        asset: &Asset,
         linearizable: bool,
     ) -> Result<bool, Problem> {
         let query = IsVisible { user: user.clone(), asset: asset_id };
@@ -173,7 +174,7 @@ impl AssetService {
                     .map_err(mask_not_found)?,
             };
             if !is_granted(&asset, to, grant_epoch) {
-                self.propose_grant(user, *id, (to, grant_epoch)).await?;
+                self.propose_grant(user, *id, to, grant_epoch).await?;
             }
             let Asset { name, media_type, size, .. } = asset;
             attachments.push(Attachment { asset: *id, name, media_type, size });
@@ -185,7 +186,8 @@ impl AssetService {
         &self,
         user: &UserId,
         id: AssetId,
-        (to, grant_epoch): (ConversationId, GrantEpoch),
+        to: ConversationId,
+        grant_epoch: GrantEpoch,
     ) -> Result<(), Problem> {
         let command = AssetCommand::Grant { conversation: to, by: user.clone(), grant_epoch };
         let command = proto::encode_asset_command(id, &command);

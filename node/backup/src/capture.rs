@@ -205,7 +205,7 @@ impl BackupCapture {
                 blocking(move || (asset_records(&writer.repo, &chunk), writer)).await;
             writer = returned;
             for (id, asset) in assets? {
-                writer = self.capture_asset((id, asset), writer, &mut asset_list, limiter).await?;
+                writer = self.capture_asset(id, asset, writer, &mut asset_list, limiter).await?;
             }
         }
         let writer = asset_list.flush(writer).await?;
@@ -251,7 +251,8 @@ impl BackupCapture {
     /// Adds an asset to the list, reusing the previous backup's chunks or copying its data.
     async fn capture_asset(
         &self,
-        (id, asset): (AssetId, Asset),
+        id: AssetId,
+        asset: Asset,
         mut writer: ChunkWriter,
         asset_list: &mut AssetListBuilder,
         limiter: &mut ByteRateLimiter,

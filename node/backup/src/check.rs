@@ -176,7 +176,7 @@ impl StateChecker<'_> {
             }
             Key::BlockListEntry(user, other) => {
                 self.require_account(&user, "a block list entry");
-                self.reconcile_block_list_entry(key, (&user, &other), value)?
+                self.reconcile_block_list_entry(key, &user, &other, value)?
             }
             Key::Receipts(id) => {
                 self.require_conversation(id, "a receipt summary");
@@ -453,7 +453,8 @@ impl StateChecker<'_> {
     fn reconcile_block_list_entry(
         &mut self,
         key: &Bytes,
-        (user, other): (&UserId, &UserId),
+        user: &UserId,
+        other: &UserId,
         value: &[u8],
     ) -> Result<Result<(), DecodeError>, StoreError> {
         let blocks = self.tables.get(&keys::blocks(ConversationId::direct(user, other)))?;

@@ -219,7 +219,7 @@ impl<'a> MergePlan<'a> {
             let source = source.expect("a copy is in a survivor's directory or in the backup");
             let group = GroupId(copy.group);
             let slots = copy.slots.clone();
-            offline::copy_replica((&source.tables, &source.journal), target, group, slots)?;
+            offline::copy_replica(&source.tables, &source.journal, target, group, slots)?;
         }
         Ok(())
     }

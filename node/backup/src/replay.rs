@@ -237,7 +237,7 @@ impl LogReplay {
                 shard.apply()?;
                 let splits = std::mem::take(&mut shard.splits);
                 let past_target = shard.past_target;
-                self.open_split_groups(splits, (index, past_target), shards)?;
+                self.open_split_groups(splits, index, past_target, shards)?;
             }
         }
         shards.all.values_mut().try_for_each(ShardReplay::apply)
@@ -248,7 +248,8 @@ impl LogReplay {
     fn open_split_groups(
         &self,
         splits: Vec<(GroupId, Range<u16>)>,
-        (index, past_target): (u64, bool),
+        index: u64,
+        past_target: bool,
         shards: &mut ShardReplays<'_>,
     ) -> Result<(), Error> {
         for (group, slots) in splits {

@@ -513,15 +513,15 @@ mod tests {
         let mut repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
         let mut archive = repo.archive();
         for at_ms in [90, 200, 250] {
-            let segment = manifest(&archive, (at_ms, at_ms + 1), 0, Vec::new());
+            let segment = manifest(&archive, at_ms, at_ms + 1, 0, Vec::new());
             archive.publish(&segment).expect("written");
         }
         // An incomplete segment whose writer crashed.
         let incomplete = archive.root().join(ArchiveSegment::new(90, 350, 1).id.as_str());
         fs::create_dir(incomplete).expect("writable");
-        for (id, times) in [("1", (100, 101)), ("2", (200, 300))] {
+        for (id, start_ms, end_ms) in [("1", 100, 101), ("2", 200, 300)] {
             let id = id.parse().expect("valid");
-            let backup = Manifest { id, ..manifest(&repo, times, 0, Vec::new()) };
+            let backup = Manifest { id, ..manifest(&repo, start_ms, end_ms, 0, Vec::new()) };
             repo.publish(&backup).expect("written");
         }
         let target_for = |to_ms| {

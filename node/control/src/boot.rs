@@ -65,15 +65,29 @@ pub struct MetaGroupStart {
     pub bootstrapped: bool,
 }
 
+/// The parts of a node that [`start_meta_group`] uses.
+pub struct MetaGroupDeps<'a> {
+    /// The Raft groups on this node.
+    pub raft: &'a Raft,
+    /// The RPC client for the other nodes.
+    pub peers: &'a PeerClient,
+    /// The tables that hold the group's state.
+    pub tables: Arc<dyn Tables>,
+    /// The wall clock, for bootstrapping a cluster.
+    pub clock: &'a dyn Clock,
+    /// The source of randomness, for bootstrapping a cluster.
+    pub entropy: &'a dyn Entropy,
+}
+
 /// Starts group 0 and returns the cluster config once this node has it. `unsupported` is set if
 /// this build turns out to be too old for the cluster's feature level.
 pub async fn start_meta_group(
     config: &Config,
-    (raft, peers): (&Raft, &PeerClient),
-    (tables, unsupported): (Arc<dyn Tables>, Arc<OnceLock<UnsupportedLevel>>),
+    deps: MetaGroupDeps<'_>,
+    unsupported: Arc<OnceLock<UnsupportedLevel>>,
     identity: Fingerprint,
-    (clock, entropy): (&dyn Clock, &dyn Entropy),
 ) -> Result<MetaGroupStart, BootError> {
+    let MetaGroupDeps { raft, peers, tables, clock, entropy } = deps;
     let (machine, mut configured) = MetaStateMachine::open(tables, unsupported)?;
     if config.is_static_cluster() && !raft.has_log_history(GroupId::META) {
         let others = config.cluster.nodes.iter().map(|member| member.id);
@@ -263,8 +277,12 @@ fn plan_start(
         let shards = config.cluster.shard_count();
         let replication = config.cluster.replication;
         let admission = initial_admission(config, clock, entropy)?;
-        let bootstrap =
-            bootstrap_command(config, (nodes, shards, replication, admission), clock, entropy)?;
+        let bootstrap = bootstrap_command(
+            config,
+            InitialLayout { nodes, shards, replication, admission },
+            clock,
+            entropy,
+        )?;
         return Ok((StartMode::Bootstrap(voters), Some(bootstrap)));
     }
     let Some(params) = identity::BootstrapState::load(config)? else {
@@ -272,7 +290,8 @@ fn plan_start(
     };
     let identity::BootstrapState { shards, replication, node, admission } = params;
     let first = NodeId(config.node);
-    let layout = (BTreeMap::from([(first, node)]), shards, replication, admission);
+    let layout =
+        InitialLayout { nodes: BTreeMap::from([(first, node)]), shards, replication, admission };
     let bootstrap = bootstrap_command(config, layout, clock, entropy)?;
     Ok((StartMode::Bootstrap([first].into()), Some(bootstrap)))
 }
@@ -309,12 +328,21 @@ pub fn load_ca_key(config: &Config) -> Result<Option<CaKeyPair>, BootError> {
     Ok(Some(CaKeyPair { certificate, key: read(key)?, cross: None }))
 }
 
+/// The nodes and shards with which a new cluster starts.
+struct InitialLayout {
+    nodes: BTreeMap<NodeId, NodeSpec>,
+    shards: u32,
+    replication: u32,
+    admission: AdmissionState,
+}
+
 fn bootstrap_command(
     config: &Config,
-    (nodes, shards, replication, admission): (BTreeMap<NodeId, NodeSpec>, u32, u32, AdmissionState),
+    layout: InitialLayout,
     clock: &dyn Clock,
     entropy: &dyn Entropy,
 ) -> Result<Command, BootError> {
+    let InitialLayout { nodes, shards, replication, admission } = layout;
     let mut seed = [0; 32];
     entropy.fill(&mut seed);
     let created_at_ms = clock.now().0;

@@ -318,10 +318,10 @@ impl SurvivorDir {
         // config yet.
         let shards = report.groups.keys().map(|group| GroupId(*group)).chain(unstarted.into_keys());
         for group in shards.filter(|group| *group != GroupId::META) {
-            raft::force_single_voter(journal, group, survivor, (at_ms, Vec::new()))?;
+            raft::force_single_voter(journal, group, survivor, at_ms, Vec::new())?;
         }
         let command = proto::cluster::encode_cluster_command(actor, &Command::Recover { survivor });
-        raft::force_single_voter(journal, GroupId::META, survivor, (at_ms, vec![command]))?;
+        raft::force_single_voter(journal, GroupId::META, survivor, at_ms, vec![command])?;
         Ok(())
     }
 
@@ -534,7 +534,7 @@ mod tests {
                 tables.flush().expect("the flush succeeds");
             } else {
                 let split = proto::encode_split(new, &(0..100));
-                let appended = raft::force_single_voter(&journal, old, NodeId(1), (1, vec![split]));
+                let appended = raft::force_single_voter(&journal, old, NodeId(1), 1, vec![split]);
                 appended.expect("the split is appended to the log");
             }
             journal.close();

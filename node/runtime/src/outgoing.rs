@@ -49,7 +49,8 @@ pub fn format_secret(secret: &[u8]) -> String {
 
 /// Builds a request whose signature is the HMAC-SHA256 of `<id>.<timestamp>.<body>`.
 pub fn signed_request(
-    (url, secret): (&str, &[u8]),
+    url: &str,
+    secret: &[u8],
     id: String,
     now: Timestamp,
     body: String,
@@ -79,7 +80,7 @@ mod tests {
         let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
         let body = r#"{"test": 2432232314}"#;
         let now = Timestamp(1_614_265_330_000);
-        let request = signed_request(("", &secret), id.to_owned(), now, body.to_owned());
+        let request = signed_request("", &secret, id.to_owned(), now, body.to_owned());
         let signature = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=".to_owned();
         assert!(request.headers.contains(&("webhook-signature", signature)));
     }

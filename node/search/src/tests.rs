@@ -86,7 +86,7 @@ impl Fixture {
     fn send_in(&self, id: ConversationId, text: &str) {
         let name = format!("m{}", self.sent.replace(self.sent.get() + 1));
         let body = Body { text: text.to_owned(), ..Body::default() };
-        self.fake.send_body(id, &self.alice, None, (&name, body));
+        self.fake.send_body(id, &self.alice, None, &name, body);
     }
 
     fn send(&self, text: &str) {
@@ -143,7 +143,8 @@ impl Fixture {
         &self,
         name: &str,
         conversations: &[ConversationId],
-        (text, limit): (&str, usize),
+        text: &str,
+        limit: usize,
         before: Option<SearchHit>,
     ) -> MatchPage {
         let user = user(name);
@@ -157,7 +158,7 @@ impl Fixture {
 
     /// Returns the seqs of the matches that Alice finds, newest first.
     async fn find(&self, text: &str) -> Vec<u64> {
-        let page = self.page("alice", &[self.id], (text, 100), None).await;
+        let page = self.page("alice", &[self.id], text, 100, None).await;
         assert!(!page.is_incomplete && !page.has_next && page.unavailable.is_empty());
         seqs(&page)
     }
@@ -191,7 +192,7 @@ async fn only_a_search_indexes_and_only_as_far_back_as_its_page_needs() {
     fixture.fill(1100);
     ["red one", "red two"].iter().for_each(|text| fixture.send(text));
     assert!(fixture.files().is_empty());
-    let page = fixture.page("alice", &[fixture.id], ("red", 1), None).await;
+    let page = fixture.page("alice", &[fixture.id], "red", 1, None).await;
     assert_eq!((seqs(&page), page.has_next, fixture.files().len()), (vec![1103], true, 1));
     assert_eq!(fixture.find("red").await, [1103, 1102, 1]);
     let files = fixture.files();
@@ -249,7 +250,7 @@ async fn large_history_yields_its_newest_matches_first_and_is_completed_by_repea
     let mut pages = Vec::new();
     while pages.last() != Some(&all.to_vec()) {
         assert!(pages.len() < 10, "each search must get further: {pages:?}");
-        let page = fixture.page("alice", &[fixture.id], ("red", 10), None).await;
+        let page = fixture.page("alice", &[fixture.id], "red", 10, None).await;
         let found = seqs(&page);
         assert!(!found.is_empty() && all.starts_with(&found) && !page.has_next, "{found:?}");
         assert_eq!(page.is_incomplete, found.len() < all.len());
@@ -269,7 +270,7 @@ async fn incomplete_page_has_the_newest_matches_of_many_conversations() {
         ids.iter().for_each(|id| fixture.send_in(*id, &text));
         fixture.fake.clock.advance(1);
     }
-    let page = fixture.page("alice", &ids, ("red", 10), None).await;
+    let page = fixture.page("alice", &ids, "red", 10, None).await;
     assert_eq!((seqs(&page), page.is_incomplete), (vec![390; 5], true));
 }
 
@@ -283,7 +284,7 @@ async fn hidden_messages_are_not_indexed_and_affect_neither_page_nor_mark() {
     fixture.send("red visible");
     fixture.fill(40);
     let bobs_page = async || {
-        let page = fixture.page("bob", &[fixture.id], ("red", 1), None).await;
+        let page = fixture.page("bob", &[fixture.id], "red", 1, None).await;
         (seqs(&page), page.has_next, page.is_incomplete)
     };
     assert_eq!(bobs_page().await, (vec![83], false, false));
@@ -291,7 +292,7 @@ async fn hidden_messages_are_not_indexed_and_affect_neither_page_nor_mark() {
 
     // Alice's search makes a segment of both parts, and then she edits the hidden one.
     fixture.fake.install_snapshot();
-    assert!(fixture.page("alice", &[fixture.id], ("red", 10), None).await.is_incomplete);
+    assert!(fixture.page("alice", &[fixture.id], "red", 10, None).await.is_incomplete);
     fixture.change(82, MessageOp::edit("red again"));
     let files = fixture.files();
     assert_eq!(bobs_page().await, (vec![83], false, false));
@@ -310,7 +311,7 @@ async fn pagination_has_no_gaps_or_duplicates() {
     let mut before = None;
     let mut seen = Vec::new();
     loop {
-        let page = fixture.page("alice", &ids, ("word", 7), before).await;
+        let page = fixture.page("alice", &ids, "word", 7, before).await;
         seen.extend(page.matches.iter().map(|found| SearchHit::from(&found.message)));
         assert!(seen.is_sorted_by(|newer, older| newer > older));
         before = last_hit(&page);
@@ -325,8 +326,8 @@ async fn pagination_has_no_gaps_or_duplicates() {
 async fn page_of_large_messages_ends_at_its_size_limit() {
     let fixture = with_messages(&[]);
     fixture.fill_large(12);
-    let first = fixture.page("alice", &[fixture.id], ("xx", 100), None).await;
-    let second = fixture.page("alice", &[fixture.id], ("xx", 100), last_hit(&first)).await;
+    let first = fixture.page("alice", &[fixture.id], "xx", 100, None).await;
+    let second = fixture.page("alice", &[fixture.id], "xx", 100, last_hit(&first)).await;
     assert_eq!((first.matches.len(), first.has_next), (8, true));
     assert_eq!((seqs(&second), second.has_next), (vec![4, 3, 2, 1], false));
 }

@@ -254,7 +254,7 @@ impl Session {
             ClientRequest::Hello { token, .. } => self.present_token(identity, token),
             ClientRequest::Send(message) => self.send_message(now, identity, rate_limiter, message),
             ClientRequest::Confirm { tag, conversation, seq, read, unreadable } => {
-                self.confirm(identity, (tag, conversation), seq, read.then_some(unreadable));
+                self.confirm(identity, tag, conversation, seq, read.then_some(unreadable));
             }
             ClientRequest::Change(change) => {
                 self.change_message(now, identity, rate_limiter, change)

@@ -229,14 +229,15 @@ pub(crate) fn run(
     driver.address = peer.map(|peer| address_bucket(peer.ip()));
     async move {
         let end = driver.serve(&mut reader, &mut writer, &signals).await;
-        Box::pin(close(driver, (reader, writer), end, signals)).await;
+        Box::pin(close(driver, reader, writer, end, signals)).await;
     }
 }
 
 /// Closes the connection and records when the device was last seen.
 async fn close(
     mut driver: Driver,
-    (reader, mut writer): (FrameReader, FrameWriter),
+    reader: FrameReader,
+    mut writer: FrameWriter,
     end: Disconnect,
     signals: NodeSignals,
 ) {

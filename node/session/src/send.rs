@@ -302,8 +302,7 @@ impl SendPipeline {
         match (proposal.new_direct_peer, proposal.command) {
             (Some(receiver), Command::Send(message)) => {
                 let lists = Arc::clone(&self.lists);
-                let members = [message.sender, receiver];
-                Box::pin(await_and_add_to_lists(lists, id, members, routed))
+                Box::pin(await_and_add_to_lists(lists, id, message.sender, receiver, routed))
             }
             _ => routed,
         }
@@ -337,7 +336,8 @@ fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
 async fn await_and_add_to_lists(
     lists: Arc<ConversationLists>,
     id: ConversationId,
-    [sender, receiver]: [UserId; 2],
+    sender: UserId,
+    receiver: UserId,
     routed: OutcomeFuture,
 ) -> Result<Outcome, RouteError> {
     let result = routed.await;

@@ -58,7 +58,7 @@ pub(crate) fn open_connection(
     bearer: Option<String>,
     stop: &CancellationToken,
 ) -> TestClient {
-    open_with_signals(context, encoding, bearer, (stop, watch::channel(None).1, other_nodes()))
+    open_with_signals(context, encoding, bearer, stop, watch::channel(None).1, other_nodes())
 }
 
 fn other_nodes() -> NodeAddresses {
@@ -71,7 +71,9 @@ fn open_with_signals(
     context: &Arc<SessionContext>,
     encoding: Encoding,
     bearer: Option<String>,
-    (stop, drain, addresses): (&CancellationToken, DrainWindow, NodeAddresses),
+    stop: &CancellationToken,
+    drain: DrainWindow,
+    addresses: NodeAddresses,
 ) -> TestClient {
     let (mut node, client) = memory_connection();
     node.encoding = encoding;
@@ -771,8 +773,8 @@ async fn draining_node_sends_go_away_and_serves_during_grace_period() {
     let window = Duration::from_secs(20);
     let (drain_tx, drain) = watch::channel(None);
     let bearer = Some(token(&context, &alice));
-    let signals = (&stop, drain, other_nodes());
-    let mut client = open_with_signals(&context, Encoding::Binary, bearer, signals);
+    let mut client =
+        open_with_signals(&context, Encoding::Binary, bearer, &stop, drain, other_nodes());
     assert!(matches!(client.next_frame().await, ServerFrame::Welcome(_)));
     drain_tx.send_replace(Some(window));
     let go_away = loop {
@@ -797,8 +799,14 @@ async fn address_changes_go_to_clients_that_asked_for_them() {
     let (addresses_tx, addresses) = watch::channel(vec![OTHER_NODES[0].to_owned()]);
     let mut clients = Vec::new();
     for nodes in [true, false] {
-        let signals = (&stop, watch::channel(None).1, addresses.clone());
-        let mut client = open_with_signals(&context, Encoding::Binary, None, signals);
+        let mut client = open_with_signals(
+            &context,
+            Encoding::Binary,
+            None,
+            &stop,
+            watch::channel(None).1,
+            addresses.clone(),
+        );
         let token = token(&context, &alice);
         let hello = frames::Hello { token, version: 1, resume: None, nodes, background: false };
         client.request(ClientFrame::Hello(hello)).await;

@@ -103,7 +103,7 @@ impl MessageTracer {
     }
 
     /// Records when a message was proposed, applied and fanned out.
-    fn record_published(&self, message: CanonicalId, [proposed, applied, fanned_out]: [u64; 3]) {
+    fn record_published(&self, message: CanonicalId, proposed: u64, applied: u64, fanned_out: u64) {
         let mut stripe = self.stripe(message.conversation).lock();
         push_record(&mut stripe, message, Stage::Proposed, proposed);
         push_record(&mut stripe, message, Stage::Applied, applied);
@@ -204,8 +204,7 @@ impl<P: ShardListener> TracingListener<P> {
         publish();
         let fanned_out = self.clock.now_us();
         for (message, at_ms) in messages {
-            self.tracer
-                .record_published(message, [at_ms.saturating_mul(1000), applied, fanned_out]);
+            self.tracer.record_published(message, at_ms.saturating_mul(1000), applied, fanned_out);
         }
     }
 }

@@ -222,7 +222,7 @@ impl RunningNode {
         let keys = self.watch_token_keys(config_rx.clone());
         let assets = self.start_assets(access, objects);
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
-        let context = Arc::new(self.session_context(access, assets, (tokens, issuers), &config_rx));
+        let context = Arc::new(self.session_context(access, assets, tokens, issuers, &config_rx));
         let api_state = Arc::new(self.api_state(&context, &access.cluster, browsers, meta));
         api_state.feed.register_waits(&access.queries);
         if let Some(reloader) = &self.node.reloader {
@@ -267,7 +267,8 @@ impl RunningNode {
         &self,
         access: &ShardAccess,
         assets: AssetService,
-        (tokens, issuers): (TokenService, Issuers),
+        tokens: TokenService,
+        issuers: Issuers,
         config_rx: &ClusterConfigWatch,
     ) -> SessionContext {
         let shards = access.shards.clone();

@@ -17,7 +17,6 @@ use crate::unreadable::{unreadable_from_wire, unreadable_to_wire};
 use crate::{DecodeError, change, convert, frames, row, wire};
 
 /// Encodes a command for the conversation `id`.
-#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send, None),

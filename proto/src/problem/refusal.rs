@@ -62,7 +62,6 @@ impl From<&Refusal> for ProblemCode {
 }
 
 impl From<&Refusal> for Problem {
-    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
     fn from(refusal: &Refusal) -> Problem {
         let code = ProblemCode::from(refusal);
         let detail = match refusal {

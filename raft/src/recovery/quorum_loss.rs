@@ -55,7 +55,8 @@ pub fn force_single_voter(
     journal: &Journal,
     group: GroupId,
     survivor: NodeId,
-    (at_ms, commands): (u64, Vec<Bytes>),
+    at_ms: u64,
+    commands: Vec<Bytes>,
 ) -> Result<(), FatalError> {
     let log = journal.group(group.0);
     let LogExtent { last, term } = log_extent(&log)?;

@@ -81,8 +81,12 @@ async fn failover_keeps_acknowledged_and_drops_rejected_commands() {
         let groups: Vec<_> = ALL_NODES.iter().map(|id| cluster.group(*id, GROUP)).collect();
         let writers: Vec<_> = (0..8)
             .map(|name| {
-                let (acknowledged, unknown, rejected) = Default::default();
-                let writer = Writer { groups: groups.clone(), acknowledged, unknown, rejected };
+                let writer = Writer {
+                    groups: groups.clone(),
+                    acknowledged: Default::default(),
+                    unknown: Default::default(),
+                    rejected: Default::default(),
+                };
                 tokio::spawn(writer.run(round * 100 + name, stop.clone()))
             })
             .collect();

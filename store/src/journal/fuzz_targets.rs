@@ -74,9 +74,14 @@ fn build_segment(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn build_record(bytes: &mut impl Iterator<Item = u8>) -> Option<Vec<u8>> {
-    let [kind, entry_kind, flags, group] =
-        [bytes.next()?, bytes.next()?, bytes.next()?, bytes.next()?];
-    let [term, node, index, length] = [bytes.next()?, bytes.next()?, bytes.next()?, bytes.next()?];
+    let kind = bytes.next()?;
+    let entry_kind = bytes.next()?;
+    let flags = bytes.next()?;
+    let group = bytes.next()?;
+    let term = bytes.next()?;
+    let node = bytes.next()?;
+    let index = bytes.next()?;
+    let length = bytes.next()?;
     // Parse the kind from an otherwise empty header. An unknown kind yields no record.
     let mut raw = [0; RECORD_HEADER_BYTES];
     raw[4] = kind;

@@ -76,7 +76,7 @@ pub fn open_tables(
             let open = |kind| FjallTables::open(Arc::clone(&dir), kind, &caches);
             let rows = with_encryption(open(TreeKind::Rows)?, options, options.is_packed);
             let packs = with_encryption(open(TreeKind::Packs)?, options, |_| false);
-            let engine = PackedTables::open((rows, packs), options.is_packed, dir.path().into())?;
+            let engine = PackedTables::open(rows, packs, options.is_packed, dir.path().into())?;
             Arc::new(BufferedTables::new(engine, options.write_buffer_bytes)?)
         }
         Engine::Sled => {

@@ -172,7 +172,8 @@ impl PackedShared {
 impl PackedTables {
     /// Combines two engines in the directory `dir`. `rows` must not encrypt the rows that are packed.
     pub(super) fn open(
-        (rows, packs): (Arc<dyn Tables>, Arc<dyn Tables>),
+        rows: Arc<dyn Tables>,
+        packs: Arc<dyn Tables>,
         is_packed: KeyFilter,
         dir: PathBuf,
     ) -> Result<Self, StoreError> {

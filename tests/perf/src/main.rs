@@ -212,7 +212,7 @@ fn fill(binary: &Path, options: &PerfOptions) -> Result<String> {
     }
     let full = cluster.bench(MANY_CLIENTS, options.seconds)?;
     let restart = cluster.restart_one_node()?;
-    Ok(report::fill_markdown(&conditions(&cluster, options)?, [&empty, &full], stored, restart))
+    Ok(report::fill_markdown(&conditions(&cluster, options)?, &empty, &full, stored, restart))
 }
 
 fn conditions(cluster: &Cluster, options: &PerfOptions) -> Result<String> {

@@ -122,7 +122,8 @@ impl Results {
 /// Formats the workload `fill`, from the runs before and after `stored` messages.
 pub(super) fn fill_markdown(
     conditions: &str,
-    [empty, full]: [&Measurement; 2],
+    empty: &Measurement,
+    full: &Measurement,
     stored: f64,
     restart: Duration,
 ) -> String {

@@ -227,7 +227,8 @@ impl SimNetwork {
     /// Sends a request to a peer. Returns the call's id and the receiver for its response.
     pub(crate) fn call(
         &self,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         lane: Lane,
         request: Bytes,
     ) -> Result<(u64, oneshot::Receiver<Result<Bytes, PeerError>>), PeerError> {
@@ -271,7 +272,8 @@ impl SimNetwork {
     /// Sends the response to a call.
     pub(crate) fn respond(
         &self,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         lane: u8,
         call: u64,
         result: Result<Bytes, PeerError>,
@@ -296,7 +298,8 @@ impl SimNetwork {
     /// Starts a bulk transfer. Returns the call's id and the receiver for its response.
     pub(crate) fn start_transfer(
         &self,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         header: Bytes,
     ) -> Result<(u64, oneshot::Receiver<Result<Bytes, PeerError>>), PeerError> {
         let mut state = self.0.lock();
@@ -373,7 +376,7 @@ impl SimNetwork {
             DeviceEvent::Frame { conn, .. } | DeviceEvent::Closed { conn } => Some(*conn),
             DeviceEvent::SignedIn(_) | DeviceEvent::RestResponse { .. } => None,
         };
-        if state.should_drop((device, node), conn) {
+        if state.should_drop(device, node, conn) {
             return;
         }
         let at = state.ordered_delivery_time(node, device, TO_DEVICE_LANE);
@@ -396,7 +399,7 @@ impl SimNetwork {
             NodeEvent::Frame { conn, .. } | NodeEvent::Disconnect { conn } => Some(*conn),
             _ => None,
         };
-        if state.should_drop((device, node), conn) {
+        if state.should_drop(device, node, conn) {
             return;
         }
         let at = state.ordered_delivery_time(device, node, FROM_DEVICE_LANE);
@@ -529,8 +532,8 @@ impl SimNetwork {
 impl NetworkState {
     /// Returns whether a message between a device and a node is dropped. One drop breaks its
     /// connection permanently.
-    fn should_drop(&mut self, pair: (usize, usize), conn: Option<u64>) -> bool {
-        let is_blocked = self.blocked.contains(&pair);
+    fn should_drop(&mut self, from: usize, to: usize, conn: Option<u64>) -> bool {
+        let is_blocked = self.blocked.contains(&(from, to));
         if is_blocked {
             self.broken_conns.extend(conn);
         }

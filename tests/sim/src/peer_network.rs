@@ -57,7 +57,7 @@ impl PeerNetwork for SimPeerNetwork {
         let started = self
             .peer_index(to)
             .ok_or(PeerError::Unreachable)
-            .and_then(|to| self.network.call((self.node, to), lane, request));
+            .and_then(|to| self.network.call(self.node, to, lane, request));
         let network = self.network.clone();
         Box::pin(async move {
             let (call, response) = started?;
@@ -78,7 +78,7 @@ impl PeerNetwork for SimPeerNetwork {
         let started = self
             .peer_index(to)
             .ok_or(PeerError::Unreachable)
-            .and_then(|to| self.network.start_transfer((self.node, to), header));
+            .and_then(|to| self.network.start_transfer(self.node, to, header));
         let network = self.network.clone();
         Box::pin(async move {
             let (call, response) = started?;

@@ -55,8 +55,14 @@ impl RunLog {
     pub(crate) fn invoke(&mut self, now: Time, node: usize, op: OpValue) -> OpHandle {
         self.last_process += 1;
         self.key_commits += u64::from(matches!(op, OpValue::KeyCommit { .. }));
-        let endpoint = (node as u8 + 1, OpTransport::None);
-        self.recorder.record(to_nanos(now), self.last_process, OpKind::Invoke, endpoint, op);
+        self.recorder.record(
+            to_nanos(now),
+            self.last_process,
+            OpKind::Invoke,
+            node as u8 + 1,
+            OpTransport::None,
+            op,
+        );
         OpHandle(self.last_process)
     }
 
@@ -66,12 +72,12 @@ impl RunLog {
             self.acknowledged += 1;
             self.duplicates += u64::from(matches!(op, OpValue::Send { duplicate: true, .. }));
         }
-        self.recorder.record(to_nanos(now), handle.0, kind, (0, OpTransport::None), op);
+        self.recorder.record(to_nanos(now), handle.0, kind, 0, OpTransport::None, op);
     }
 
     /// Records an observation made at a node.
     pub(crate) fn observe(&mut self, now: Time, node: usize, op: OpValue) {
-        self.recorder.record(to_nanos(now), 0, OpKind::Ok, (node as u8 + 1, OpTransport::None), op);
+        self.recorder.record(to_nanos(now), 0, OpKind::Ok, node as u8 + 1, OpTransport::None, op);
     }
 
     /// Records an observation by `observer`. The checkers track each observer separately.
@@ -80,7 +86,8 @@ impl RunLog {
             to_nanos(now),
             observer,
             OpKind::Ok,
-            (node as u8 + 1, OpTransport::None),
+            node as u8 + 1,
+            OpTransport::None,
             op,
         );
     }
@@ -112,10 +119,11 @@ impl RunLog {
     pub(crate) fn record_acked_change(
         &mut self,
         now: Time,
-        message: (ConversationRef, u64),
+        conv: ConversationRef,
+        seq: u64,
         kind: checkers::ChangeKind,
     ) {
-        self.acked_changes.entry(message).or_default().push((now, kind));
+        self.acked_changes.entry((conv, seq)).or_default().push((now, kind));
     }
 
     /// Checks that a linearizable read shows every edit and deletion that was acknowledged before

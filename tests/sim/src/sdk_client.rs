@@ -50,7 +50,8 @@ impl SdkClient {
     pub(crate) fn new(
         number: usize,
         probe: &Probe,
-        (nodes, first): (Vec<SocketAddr>, usize),
+        nodes: Vec<SocketAddr>,
+        first: usize,
         network: SimNetwork,
     ) -> Self {
         let mut config = Config::new(nodes.clone(), Vec::new());

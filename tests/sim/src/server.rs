@@ -423,7 +423,8 @@ impl Server {
                 let ready = process.runtime.block_on(async { response.as_mut().now_or_never() });
                 if let Some(result) = ready {
                     network.respond(
-                        (index, from),
+                        index,
+                        from,
                         lane_number,
                         call,
                         result.map_err(PeerError::Refused),
@@ -432,7 +433,7 @@ impl Server {
                 }
                 process.runtime.spawn(async move {
                     let result = response.await.map_err(PeerError::Refused);
-                    network.respond((index, from), lane_number, call, result);
+                    network.respond(index, from, lane_number, call, result);
                 });
             }
             NodeEvent::Bulk { from, header, chunks, call } => {
@@ -440,7 +441,7 @@ impl Server {
                 let response = process.handler.bulk(from as u64 + 1, header, chunks);
                 process.runtime.spawn(async move {
                     let result = response.await.map_err(PeerError::Refused);
-                    network.respond((index, from), 2, call, result);
+                    network.respond(index, from, 2, call, result);
                 });
             }
             NodeEvent::DiskStep if self.is_disk_hung => {

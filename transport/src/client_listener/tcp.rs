@@ -157,9 +157,14 @@ pub(super) async fn accept(
             None
         };
         let Some(permit) = permit else { continue };
-        let (saw_request, is_http2, has_websocket, allowance_holder) = Default::default();
-        let connection =
-            TcpConnection { peer, saw_request, is_http2, has_websocket, allowance_holder, permit };
+        let connection = TcpConnection {
+            peer,
+            saw_request: Default::default(),
+            is_http2: Default::default(),
+            has_websocket: Default::default(),
+            allowance_holder: Default::default(),
+            permit,
+        };
         let task = handshake_and_serve(
             Arc::clone(&state),
             connection,

@@ -205,7 +205,7 @@ async fn serve_native(
 ) -> CloseReason {
     let accepting = async { connection.accept_bi().await.map_err(|_| CloseReason::Normal) };
     match wait_for_first_stream(state, accepting).await {
-        Ok(stream) => run_stream(state, connection, permit, stream, None).await,
+        Ok((send, receive)) => run_stream(state, connection, permit, send, receive, None).await,
         Err(reason) => reason,
     }
 }
@@ -217,7 +217,9 @@ async fn serve_web_transport(
     permit: &ConnectionPermit,
 ) -> CloseReason {
     match wait_for_first_stream(state, Box::pin(web_transport::accept(connection))).await {
-        Ok((stream, session)) => run_stream(state, connection, permit, stream, Some(session)).await,
+        Ok(((send, receive), session)) => {
+            run_stream(state, connection, permit, send, receive, Some(session)).await
+        }
         Err(reason) => reason,
     }
 }
@@ -239,13 +241,20 @@ async fn run_stream(
     state: &ListenerState,
     connection: &quinn::Connection,
     permit: &ConnectionPermit,
-    stream: (SendStream, RecvStream),
+    send: SendStream,
+    receive: RecvStream,
     session: Option<WebTransportSession>,
 ) -> CloseReason {
     let kind = if session.is_some() { TransportKind::WebTransport } else { TransportKind::Quic };
     let stop = StopSignal::child_of(&state.stop);
-    let (mut reader, mut writer) =
-        quic::new_halves(connection.clone(), stream, session, state.limits.write_timeout, stop);
+    let (mut reader, mut writer) = quic::new_halves(
+        connection.clone(),
+        send,
+        receive,
+        session,
+        state.limits.write_timeout,
+        stop,
+    );
     let memory = state.memory_budget.track(connection.remote_address().ip(), 0);
     reader.set_reservation(memory.buffer_reservation());
     writer.set_reservation(memory.buffer_reservation());

@@ -74,12 +74,12 @@ pub(crate) struct Writer {
 /// Creates the reader and writer for `stream`. `session` is set for WebTransport.
 pub(crate) fn new_halves(
     connection: Connection,
-    stream: (SendStream, RecvStream),
+    send: SendStream,
+    receive: RecvStream,
     session: Option<WebTransportSession>,
     write_timeout: Duration,
     stop: StopSignal,
 ) -> (Reader, Writer) {
-    let (send, receive) = stream;
     let (close_watcher, close_sender) = session.map(|session| session.split(&connection)).unzip();
     let reader = Reader {
         stream: receive,

@@ -42,23 +42,30 @@ pub async fn quic(tls: &ClientTls, address: SocketAddr) -> Result<FramedConnecti
         let stream = connection.open_bi().await?;
         Ok::<_, ConnectionError>((connection, stream))
     };
-    let (connection, stream) = timeout(DIAL_TIMEOUT, establish)
+    let (connection, (send, receive)) = timeout(DIAL_TIMEOUT, establish)
         .await
         .map_err(|_| DialError::TimedOut { address })?
         .map_err(|error| dial_error(address, &error))?;
-    Ok(framed_connection(address, connection, stream, None))
+    Ok(framed_connection(address, connection, send, receive, None))
 }
 
-/// Wraps `stream` in a framed connection. `session` is set for WebTransport.
+/// Wraps a bidirectional stream in a framed connection. `session` is set for WebTransport.
 pub(super) fn framed_connection(
     address: SocketAddr,
     connection: Connection,
-    stream: (SendStream, RecvStream),
+    send: SendStream,
+    receive: RecvStream,
     session: Option<WebTransportSession>,
 ) -> FramedConnection {
     let kind = if session.is_some() { TransportKind::WebTransport } else { TransportKind::Quic };
-    let (mut reader, writer) =
-        quic::new_halves(connection.clone(), stream, session, WRITE_TIMEOUT, StopSignal::never());
+    let (mut reader, writer) = quic::new_halves(
+        connection.clone(),
+        send,
+        receive,
+        session,
+        WRITE_TIMEOUT,
+        StopSignal::never(),
+    );
     // A client does not wait for the idle timeout, because it can use another node.
     reader.on_silence(move |_| connection.close(crate::CloseReason::TimedOut.code().into(), &[]));
     FramedConnection {

@@ -32,8 +32,8 @@ pub async fn web_transport(
     let connecting = connect(tls, browser_config(certificates)?, address)?;
     let establish = async {
         let connection = connecting.await.map_err(|error| dial_error(address, &error))?;
-        let (stream, session) = open_session(&connection, address).await?;
-        Ok(framed_connection(address, connection, stream, Some(session)))
+        let ((send, receive), session) = open_session(&connection, address).await?;
+        Ok(framed_connection(address, connection, send, receive, Some(session)))
     };
     timeout(DIAL_TIMEOUT, Box::pin(establish)).await.map_err(|_| DialError::TimedOut { address })?
 }

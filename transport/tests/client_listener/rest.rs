@@ -67,15 +67,20 @@ async fn streamed_transfers_may_exceed_the_buffered_body_limit() {
     };
     let server = start_with(Limits::default(), router().route("/count", post(count))).await;
     let client = Client::new(server.tls.clone());
-    let file = (17 << 20, stream::iter(vec![Bytes::from(vec![7_u8; 1 << 20]); 17]));
-    let sent = client.transfer(Method::POST, server.address, "/count", Some("t0ken"), file);
+    let sent = client.transfer(
+        Method::POST,
+        server.address,
+        "/count",
+        Some("t0ken"),
+        17 << 20,
+        stream::iter(vec![Bytes::from(vec![7_u8; 1 << 20]); 17]),
+    );
     let response = wait_for("a response", sent).await.unwrap();
     assert_eq!(response.status(), 200);
     let counted: Vec<Bytes> = response.into_body().try_collect().await.unwrap();
     assert_eq!(counted.concat(), (17 << 20).to_string().as_bytes());
 
-    let empty_body = (0, stream::empty());
-    let large = client.transfer(Method::GET, server.address, "/large", None, empty_body);
+    let large = client.transfer(Method::GET, server.address, "/large", None, 0, stream::empty());
     let mut large = wait_for("a response", large).await.unwrap().into_body();
     let mut length = 0;
     while let Some(chunk) = wait_for("a chunk", large.try_next()).await.unwrap() {

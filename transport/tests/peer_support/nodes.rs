@@ -166,9 +166,9 @@ pub(crate) async fn start(ca: &CertificateAuthority, node: u64, options: Options
 }
 
 /// Adds two nodes as each other's peers.
-pub(crate) fn add_as_peers(a: (u64, &PeerTransport), b: (u64, &PeerTransport)) {
-    a.1.add_peer(b.0, b.1.local_addr().to_string());
-    b.1.add_peer(a.0, a.1.local_addr().to_string());
+pub(crate) fn add_as_peers(a_id: u64, a: &PeerTransport, b_id: u64, b: &PeerTransport) {
+    a.add_peer(b_id, b.local_addr().to_string());
+    b.add_peer(a_id, a.local_addr().to_string());
 }
 
 /// Starts nodes 1 and 2 and waits until they are connected on every lane.
@@ -176,7 +176,7 @@ pub(crate) async fn connected_pair(options: impl Fn() -> Options) -> (TestNode, 
     let ca = new_ca();
     let a = start(&ca, 1, options()).await;
     let b = start(&ca, 2, options()).await;
-    add_as_peers((1, &a.transport), (2, &b.transport));
+    add_as_peers(1, &a.transport, 2, &b.transport);
     wait_connected(&a.transport, 2).await;
     wait_connected(&b.transport, 1).await;
     a.recorder.calls.lock().clear();

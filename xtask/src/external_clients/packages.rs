@@ -43,10 +43,8 @@ impl InstalledPackages {
                         .args(NPM_PACKAGES),
                 )
         };
-        let [python, node_js] = [
-            ensure_installed(&dir.join("python.got"), &PYTHON_PACKAGES, python),
-            ensure_installed(&dir.join("node.got"), &NPM_PACKAGES, node_js),
-        ];
+        let python = ensure_installed(&dir.join("python.got"), &PYTHON_PACKAGES, python);
+        let node_js = ensure_installed(&dir.join("node.got"), &NPM_PACKAGES, node_js);
         Self { dir, python, node_js }
     }
 

@@ -95,8 +95,13 @@ impl ClusterReport {
     pub(super) fn between(before: &ClusterSample, after: &ClusterSample) -> ClusterReport {
         let seconds = (after.at - before.at).as_secs_f64();
         let nodes = after.cluster.nodes.iter().map(|(address, status)| {
-            let scrapes = (before.scrapes.get(address), after.scrapes.get(address));
-            node_report(address, status.as_ref().ok(), scrapes, seconds)
+            node_report(
+                address,
+                status.as_ref().ok(),
+                before.scrapes.get(address),
+                after.scrapes.get(address),
+                seconds,
+            )
         });
         ClusterReport {
             cluster: after.cluster.responding().next().map(|node| node.cluster.clone()),
@@ -112,7 +117,8 @@ impl ClusterReport {
 fn node_report(
     address: &Address,
     status: Option<&NodeStatus>,
-    (before, now): (Option<&Scrape>, Option<&Scrape>),
+    before: Option<&Scrape>,
+    now: Option<&Scrape>,
     seconds: f64,
 ) -> NodeReport {
     // A newly discovered node has no earlier scrape, and therefore no rates.

@@ -606,7 +606,7 @@ mod tests {
     }
 
     fn screen_text(app: &ChatApp<'_>) -> String {
-        view::tests::screen_text(&app.ui, (80, 20))
+        view::tests::screen_text(&app.ui, style::TerminalSize { width: 80, height: 20 })
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use common::style;
+use common::style::{self, TerminalSize};
 use crossterm::{
     event::{self, DisableBracketedPaste, EnableBracketedPaste, Event},
     execute,
@@ -66,7 +66,7 @@ impl RawTerminal {
     }
 
     pub(super) fn draw(&mut self, render: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
-        let (width, height) = style::size();
+        let TerminalSize { width, height } = style::size();
         let area = Rect::new(0, 0, width as u16, height as u16);
         if area != self.screen.get_frame().area() {
             self.screen.resize(area)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chat::{Seq, Timestamp};
 use client::Recipient;
-use common::style::{Painter, Span, TextStyle, char_width, display_width, sanitize};
+use common::style::{Painter, Span, TerminalSize, TextStyle, char_width, display_width, sanitize};
 use proto::time::rfc3339;
 use ratatui::{Frame, style::Style};
 
@@ -99,7 +99,8 @@ pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
 }
 
 /// Returns the seq of the oldest fully visible message. The previous page ends just before it.
-pub(super) fn oldest_visible_seq(ui: &UiState, (width, height): (usize, usize)) -> Option<Seq> {
+pub(super) fn oldest_visible_seq(ui: &UiState, size: TerminalSize) -> Option<Seq> {
+    let TerminalSize { width, height } = size;
     let Pane::Chat(chat_pane) = &ui.pane else { return None };
     let width = width.max(WIDTH_MIN);
     let mut free_rows = height.saturating_sub(RESERVED_ROWS + notice_rows(ui, width).len());
@@ -333,7 +334,8 @@ pub(super) mod tests {
     }
 
     /// Returns the screen with one symbol for each cell, and `|` before the cell with the cursor.
-    pub(crate) fn screen_text(ui: &UiState, (width, height): (usize, usize)) -> String {
+    pub(crate) fn screen_text(ui: &UiState, size: TerminalSize) -> String {
+        let TerminalSize { width, height } = size;
         let width = width as u16;
         let height = height as u16;
         let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
@@ -367,24 +369,28 @@ pub(super) mod tests {
             " unread: carol (2)",
             "> and y|ou?",
         ];
-        assert_eq!(screen_text(&ui, (40, 8)), expected.join("\n"));
+        assert_eq!(screen_text(&ui, TerminalSize { width: 40, height: 8 }), expected.join("\n"));
         ui.offline_reason = Some("no route".to_owned());
         assert!(
-            screen_text(&ui, (80, 8)).contains("offline, messages will be sent later: no route")
+            screen_text(&ui, TerminalSize { width: 80, height: 8 })
+                .contains("offline, messages will be sent later: no route")
         );
     }
 
     #[test]
     fn encryption_is_shown_only_in_the_header() {
         let mut ui = ui_with(vec![entry(1, "one"), entry(2, "two")]);
-        assert!(!screen_text(&ui, (60, 8)).contains("encrypted"));
+        assert!(!screen_text(&ui, TerminalSize { width: 60, height: 8 }).contains("encrypted"));
         let Pane::Chat(chat_pane) = &mut ui.pane else { panic!("expected an open conversation") };
         chat_pane.is_encrypted = true;
-        let shown = screen_text(&ui, (60, 8));
+        let shown = screen_text(&ui, TerminalSize { width: 60, height: 8 });
         assert!(shown.starts_with(" bob   encrypted   online\n"), "{shown}");
         assert_eq!(shown.matches("encrypted").count(), 1, "{shown}");
         ui.offline_reason = Some("no route".to_owned());
-        assert!(screen_text(&ui, (60, 8)).starts_with(" bob   encrypted   offline"));
+        assert!(
+            screen_text(&ui, TerminalSize { width: 60, height: 8 })
+                .starts_with(" bob   encrypted   offline")
+        );
     }
 
     #[test]
@@ -394,18 +400,19 @@ pub(super) mod tests {
         ui.notice.push(hostile.clone());
         ui.offline_reason = Some(hostile.clone());
         ui.input.before = hostile;
-        for size in [(0, 0), (1, 1), (20, 5), (80, 24), (200, 60)] {
+        for (width, height) in [(0, 0), (1, 1), (20, 5), (80, 24), (200, 60)] {
+            let size = TerminalSize { width, height };
             let shown = screen_text(&ui, size);
             assert!(!shown.contains(['\u{1b}', '\u{9b}', '\r']), "{size:?}");
-            assert_eq!(shown.lines().count(), size.1, "{size:?}");
+            assert_eq!(shown.lines().count(), height, "{size:?}");
             let is_intact = shown.contains("\n /help\n> x") && shown.ends_with("x|");
-            assert!(is_intact || size.0 < WIDTH_MIN, "{shown}");
+            assert!(is_intact || width < WIDTH_MIN, "{shown}");
         }
     }
 
     #[test]
     fn paging_back_shows_every_message_in_full() {
-        let size = (40, 12);
+        let size = TerminalSize { width: 40, height: 12 };
         let long = |seq: u64| "word ".repeat(seq as usize % 20);
         let all: Vec<TranscriptEntry> = (1..=50).map(|seq| entry(seq, &long(seq))).collect();
         let mut below = 51;
@@ -433,8 +440,14 @@ pub(super) mod tests {
         };
         let mut ui = ui_with(Vec::new());
         ui.pane = Pane::List(vec![bob]);
-        assert!(screen_text(&ui, (60, 6)).contains("  1  1970-01-01 00:00  bob  2 unread"));
+        assert!(
+            screen_text(&ui, TerminalSize { width: 60, height: 6 })
+                .contains("  1  1970-01-01 00:00  bob  2 unread")
+        );
         ui.pane = Pane::List(Vec::new());
-        assert!(screen_text(&ui, (60, 6)).contains("no conversations yet"));
+        assert!(
+            screen_text(&ui, TerminalSize { width: 60, height: 6 })
+                .contains("no conversations yet")
+        );
     }
 }

@@ -157,7 +157,12 @@ pub(super) struct RestorePlan {
 
 impl RestorePlan {
     /// Decides about an entry, given a page of history that was just read and covers its seq.
-    pub(super) fn add(&mut self, (id, mut content): MessageEntry, page: &MessagePage) {
+    pub(super) fn add(
+        &mut self,
+        id: CanonicalId,
+        mut content: BackedUpMessage,
+        page: &MessagePage,
+    ) {
         let message = page.messages.iter().find(|message| message.seq == id.seq.0);
         if id.seq <= page.expired || message.is_some_and(encryption_status::is_deleted) {
             self.obsolete.push(message_entry_id(id));

@@ -109,7 +109,7 @@ impl BackupSync<'_> {
             let covered = first..=CanonicalId { seq: end.max(first.seq), ..first };
             let count = remaining.iter().take_while(|(id, _)| covered.contains(id)).count();
             let mut plan = RestorePlan::default();
-            remaining.drain(..count).for_each(|entry| plan.add(entry, &page));
+            remaining.drain(..count).for_each(|(id, content)| plan.add(id, content, &page));
             report.restored += plan.restored;
             if plan.restored > 0 {
                 changed.insert(first.conversation);

@@ -99,7 +99,7 @@ fn entries_of_deleted_and_expired_messages_are_deleted_instead_of_restored() {
     let page = MessagePage { messages, last_seq: Seq(4), expired: Seq(1) };
     let mut plan = RestorePlan::default();
     for seq in 1..=5 {
-        plan.add((id(seq), content(seq, "hello")), &page);
+        plan.add(id(seq), content(seq, "hello"), &page);
     }
     assert_eq!(plan.obsolete, [id(1), id(2)].map(message_entry_id));
     assert_eq!(plan.restored, 1);

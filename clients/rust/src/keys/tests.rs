@@ -13,8 +13,10 @@ use simulation::{Simulation, Tampering};
 #[test]
 fn all_devices_of_both_users_decrypt_each_others_messages() {
     let mut world = Simulation::direct(&["anna", "ben"]);
-    let [anna, laptop] = [world.add_device("anna"), world.add_device("anna")];
-    let [ben, tablet] = [world.add_device("ben"), world.add_device("ben")];
+    let anna = world.add_device("anna");
+    let laptop = world.add_device("anna");
+    let ben = world.add_device("ben");
+    let tablet = world.add_device("ben");
     world.enable_encryption(anna);
     world.enqueue(anna, "hello");
     world.run_until_idle();

@@ -62,7 +62,10 @@ impl std::fmt::Debug for KeysAccess {
 }
 
 /// A request id with its response.
-pub(super) type KeyReply = (u64, KeyResponse);
+pub(super) struct KeyReply {
+    request_id: u64,
+    response: KeyResponse,
+}
 
 /// The key requests in flight.
 #[derive(Default)]
@@ -81,7 +84,7 @@ impl KeyRequestSet {
                 Some(rest) => rest.execute_key_request(&credentials, request).await,
                 None => KeyResponse::Unavailable,
             };
-            (id, response)
+            KeyReply { request_id: id, response }
         }));
     }
 
@@ -95,7 +98,8 @@ impl KeyRequestSet {
 }
 
 impl ClientTask {
-    pub(super) fn handle_key_reply(&mut self, (request_id, response): KeyReply) {
+    pub(super) fn handle_key_reply(&mut self, reply: KeyReply) {
+        let KeyReply { request_id, response } = reply;
         let now = self.now();
         if matches!(response, KeyResponse::Devices(_)) {
             // The device may get an identity, or find a verification outdated.

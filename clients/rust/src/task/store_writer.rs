@@ -165,9 +165,11 @@ impl StoreWriter {
     pub(super) async fn narrow_unreadable(&mut self, user: UserId, confirm: &mut frames::Confirm) {
         let Ok(conversation) = ConversationId::from_bytes(&confirm.conversation) else { return };
         let Some(range) = confirm.unreadable.first() else { return };
-        let range = (Seq(range.first), Seq(range.last));
-        let narrowed =
-            self.run_blocking(move |store| timeline::unreadable(store, conversation, &user, range));
+        let first = Seq(range.first);
+        let last = Seq(range.last);
+        let narrowed = self.run_blocking(move |store| {
+            timeline::unreadable(store, conversation, &user, first, last)
+        });
         if let Ok(ranges) = narrowed.await {
             confirm.unreadable = unreadable_to_wire(&ranges);
         }

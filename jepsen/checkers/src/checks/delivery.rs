@@ -122,10 +122,10 @@ impl<'h> DeliveryState<'h> {
             OpValue::Deliver { conv, device, connection, seq, order, hash, .. }
                 if *seq != 0 && *seq <= self.logs.last_seq(*conv) =>
             {
-                self.check_delivery(op, (*conv, *device), *connection, *seq);
+                self.check_delivery(op, *conv, *device, *connection, *seq);
                 // Order 0 marks messages such as key commits, which need no keys to be read.
                 if *order != 0 {
-                    self.check_readable(op, (*conv, *device), *seq, *hash != 0);
+                    self.check_readable(op, *conv, *device, *seq, *hash != 0);
                 }
             }
             OpValue::Confirm { conv, device, seq, .. } if op.kind == OpKind::Invoke => {
@@ -145,7 +145,8 @@ impl<'h> DeliveryState<'h> {
     fn check_delivery(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
+        conv: ConversationRef,
+        device: DeviceRef,
         connection: u32,
         seq: u64,
     ) {
@@ -171,7 +172,7 @@ impl<'h> DeliveryState<'h> {
                     .in_conversation(conv, [last, seq])
             });
         } else if last != 0 || start_is_known {
-            self.check_no_gap((conv, device), (from, u64::from(last_op)), (seq, op.index));
+            self.check_no_gap(conv, device, from, u64::from(last_op), seq, op.index);
         }
     }
 
@@ -181,7 +182,8 @@ impl<'h> DeliveryState<'h> {
     fn check_readable(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
+        conv: ConversationRef,
+        device: DeviceRef,
         seq: u64,
         readable: bool,
     ) {
@@ -216,9 +218,12 @@ impl<'h> DeliveryState<'h> {
     /// not entitled to.
     fn check_no_gap(
         &mut self,
-        (conv, device): (ConversationRef, DeviceRef),
-        (from, previous_op): (u64, u64),
-        (to, op): (u64, u64),
+        conv: ConversationRef,
+        device: DeviceRef,
+        from: u64,
+        previous_op: u64,
+        to: u64,
+        op: u64,
     ) {
         let user = self.history.names.user_of(device);
         let membership = self.memberships.get(conv);
@@ -253,14 +258,15 @@ impl<'h> DeliveryState<'h> {
                 (false, 0) => continue,
                 (false, first) => first,
             };
-            self.check_complete((conv, device), first_seq, *caught_up_op, stream);
+            self.check_complete(conv, device, first_seq, *caught_up_op, stream);
         }
         self.check_empty_streams();
     }
 
     fn check_complete(
         &mut self,
-        (conv, device): (ConversationRef, DeviceRef),
+        conv: ConversationRef,
+        device: DeviceRef,
         first_seq: u64,
         caught_up_op: u64,
         stream: usize,
@@ -294,7 +300,7 @@ impl<'h> DeliveryState<'h> {
                 {
                     let stream = self.streams.intern(conv, *device);
                     self.progress.resize(stream + 1, DeliveryProgress::default());
-                    self.check_complete((conv, *device), 1, *op, stream);
+                    self.check_complete(conv, *device, 1, *op, stream);
                 }
             }
         }

@@ -38,14 +38,14 @@ impl Checker for EpochChecker {
         let mut epochs = IntMap::<(u32, u64), EpochCommits>::default();
         for op in &history.ops {
             if let OpValue::KeyCommit { conv, epoch, hash, .. } = op.value {
-                record_commit(&mut findings, history, &mut epochs, op, (conv, epoch, hash));
+                record_commit(&mut findings, history, &mut epochs, op, conv, epoch, hash);
             }
         }
         for op in &history.ops {
             if let OpValue::KeyCommit { conv, epoch, stale, .. } = op.value {
-                check_no_gap(&mut findings, &epochs, op, (conv, epoch));
+                check_no_gap(&mut findings, &epochs, op, conv, epoch);
                 if stale && op.kind == OpKind::Fail {
-                    check_stale_refusal(&mut findings, &epochs, op, (conv, epoch));
+                    check_stale_refusal(&mut findings, &epochs, op, conv, epoch);
                 }
             }
         }
@@ -66,7 +66,9 @@ fn record_commit(
     history: &History,
     epochs: &mut IntMap<(u32, u64), EpochCommits>,
     op: &Op,
-    (conv, epoch, hash): (ConversationRef, u64, u64),
+    conv: ConversationRef,
+    epoch: u64,
+    hash: u64,
 ) {
     let commits = epochs.entry((conv.0, epoch)).or_default();
     let failed = |completion: &Op| completion.kind == OpKind::Fail;
@@ -92,7 +94,8 @@ fn check_no_gap(
     findings: &mut Findings,
     epochs: &IntMap<(u32, u64), EpochCommits>,
     op: &Op,
-    (conv, epoch): (ConversationRef, u64),
+    conv: ConversationRef,
+    epoch: u64,
 ) {
     if op.kind != OpKind::Ok || epoch == 0 {
         return;
@@ -112,7 +115,8 @@ fn check_stale_refusal(
     findings: &mut Findings,
     epochs: &IntMap<(u32, u64), EpochCommits>,
     op: &Op,
-    (conv, epoch): (ConversationRef, u64),
+    conv: ConversationRef,
+    epoch: u64,
 ) {
     let rival = epochs.get(&(conv.0, epoch)).and_then(|commits| commits.invoked_at);
     findings.check(rival.is_some_and(|invoked_at| invoked_at < op.time), || {

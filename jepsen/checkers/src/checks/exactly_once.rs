@@ -36,7 +36,8 @@ impl Checker for ExactlyOnceChecker {
                     &mut findings,
                     attempts,
                     conv,
-                    (&observed.entry, observed.op),
+                    &observed.entry,
+                    observed.op,
                 );
             }
         }
@@ -46,12 +47,7 @@ impl Checker for ExactlyOnceChecker {
                     .get(conv, entry.seq)
                     .is_some_and(|observed| is_same_message(&observed.entry, &entry));
                 if !known {
-                    occurrences.check_entry(
-                        &mut findings,
-                        attempts,
-                        conv,
-                        (&entry, op.index as u32),
-                    );
+                    occurrences.check_entry(&mut findings, attempts, conv, &entry, op.index as u32);
                 }
             }
         }
@@ -128,10 +124,11 @@ impl FirstOccurrences {
         findings: &mut Findings,
         attempts: &SendAttempts,
         conv: ConversationRef,
-        (entry, op): (&MessageEntry, u32),
+        entry: &MessageEntry,
+        op: u32,
     ) {
         match attempts.for_entry(conv, entry) {
-            None => findings.check(false, || phantom_or_altered(attempts, conv, (entry, op))),
+            None => findings.check(false, || phantom_or_altered(attempts, conv, entry, op)),
             Some((index, attempt)) => {
                 findings.check(attempt.tries_not_failed > 0, || {
                     let description = "resurrected: a message is stored although every send of it \
@@ -167,7 +164,8 @@ impl FirstOccurrences {
 fn phantom_or_altered(
     attempts: &SendAttempts,
     conv: ConversationRef,
-    (entry, op): (&MessageEntry, u32),
+    entry: &MessageEntry,
+    op: u32,
 ) -> Violation {
     match attempts.with_order(conv, entry.from, entry.order) {
         Some(other) => {

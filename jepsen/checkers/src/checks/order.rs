@@ -6,7 +6,7 @@
 
 use super::{Checker, IndexedHistory};
 use crate::history::{ConversationRef, MessageEntry, Op, OpKind, OpValue, ReadLevel};
-use crate::indexes::{KnownSeqs, SendAttempts};
+use crate::indexes::{KnownSeq, KnownSeqs, SendAttempts};
 use crate::int_map::IntMap;
 use crate::verdict::{Findings, Verdict, Violation};
 
@@ -23,7 +23,7 @@ impl Checker for OrderChecker {
         let logs = &indexed.logs;
         for conv in logs.conversations() {
             for observed in logs.entries(conv) {
-                check_send_order(&mut findings, attempts, conv, (&observed.entry, observed.op));
+                check_send_order(&mut findings, attempts, conv, &observed.entry, observed.op);
             }
         }
         check_reads(&mut findings, indexed);
@@ -35,10 +35,11 @@ fn check_send_order(
     findings: &mut Findings,
     attempts: &SendAttempts,
     conv: ConversationRef,
-    (entry, op): (&MessageEntry, u32),
+    entry: &MessageEntry,
+    op: u32,
 ) {
     let Some((_, attempt)) = attempts.for_entry(conv, entry) else { return };
-    let (known_seq, witness) = attempt.known_before;
+    let KnownSeq { seq: known_seq, op: witness } = attempt.known_before;
     findings.check(entry.seq > known_seq, || {
         let description =
             "reorder: a message precedes a seq that was observed before the message was sent";
@@ -50,7 +51,7 @@ fn check_send_order(
 fn check_reads(findings: &mut Findings, indexed: &IndexedHistory<'_>) {
     let history = indexed.history;
     let mut known_seqs = KnownSeqs::new(history);
-    let mut pending_reads = IntMap::<u32, (u64, u32)>::default();
+    let mut pending_reads = IntMap::<u32, KnownSeq>::default();
     for op in &history.ops {
         if let OpValue::Read { conv, level: ReadLevel::Linearizable, .. } = &op.value {
             match op.kind {
@@ -71,13 +72,13 @@ fn check_read(
     findings: &mut Findings,
     indexed: &IndexedHistory<'_>,
     op: &Op,
-    known_seq: Option<(u64, u32)>,
+    known_seq: Option<KnownSeq>,
 ) {
     let OpValue::Read { conv, device, after, entries, head, .. } = &op.value else { return };
     if op.kind != OpKind::Ok {
         return;
     }
-    if let (Some((known_seq, witness)), Some(head)) = (known_seq, head) {
+    if let (Some(KnownSeq { seq: known_seq, op: witness }), Some(head)) = (known_seq, head) {
         findings.check(*head >= known_seq, || {
             let description = "stale-read: a linearizable read misses a seq that was observed before it was \
                  invoked";
@@ -87,7 +88,8 @@ fn check_read(
     // A user who joined late or rejoined does not see earlier messages.
     let user = indexed.history.names.user_of(*device);
     let sees_full_history = indexed.memberships.get(*conv).changes_of(user).is_empty();
-    if let (Some((known_seq, witness)), true) = (known_seq, entries.is_empty() && sees_full_history)
+    if let (Some(KnownSeq { seq: known_seq, op: witness }), true) =
+        (known_seq, entries.is_empty() && sees_full_history)
     {
         findings.check(*after >= known_seq, || {
             let description = "stale-read: a linearizable read is empty although later messages had been \

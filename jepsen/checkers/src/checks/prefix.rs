@@ -38,15 +38,17 @@ impl Checker for PrefixChecker {
                 OpValue::Read { conv, device, after, entries, .. } if op.kind == OpKind::Ok => {
                     let user = history.names.user_of(*device);
                     let exact = !late.contains(&(conv.0, user.0));
-                    check_contiguous(&mut findings, op, *conv, *after, (entries, exact));
+                    check_contiguous(&mut findings, op, *conv, *after, entries, exact);
                 }
                 OpValue::FinalRead { conv, entries, chain, .. } => {
-                    check_contiguous(&mut findings, op, *conv, 0, (entries, true));
+                    check_contiguous(&mut findings, op, *conv, 0, entries, true);
                     check_same_end(
                         &mut findings,
                         &mut ends,
                         op,
-                        (*conv, entries.len() as u64, *chain),
+                        *conv,
+                        entries.len() as u64,
+                        *chain,
                     );
                 }
                 _ => {}
@@ -105,7 +107,8 @@ fn check_contiguous(
     op: &Op,
     conv: ConversationRef,
     after: u64,
-    (entries, exact): (&[MessageEntry], bool),
+    entries: &[MessageEntry],
+    exact: bool,
 ) {
     let Some(first) = entries.first() else { return };
     let starts_correctly = if exact { first.seq == after + 1 } else { first.seq > after };
@@ -136,7 +139,9 @@ fn check_same_end(
     findings: &mut Findings,
     ends: &mut IntMap<u32, (u64, u64, u32)>,
     op: &Op,
-    (conv, last, chain): (ConversationRef, u64, u64),
+    conv: ConversationRef,
+    last: u64,
+    chain: u64,
 ) {
     let (first_last, first_chain, first) =
         *ends.entry(conv.0).or_insert((last, chain, op.index as u32));

@@ -116,13 +116,13 @@ impl ReceiptState<'_> {
     fn observe(&mut self, op: &Op) {
         match op.value {
             OpValue::Confirm { conv, device, seq, read, .. } => {
-                self.on_confirm(op, (conv, device), seq, read)
+                self.on_confirm(op, conv, device, seq, read)
             }
             OpValue::Status { conv, device, seq, delivered, read } => {
-                self.check_status(op, (conv, device), seq, (delivered, read));
+                self.check_status(op, conv, device, seq, delivered, read);
             }
             OpValue::Cursor { conv, device, delivered, read, is_final } => {
-                self.check_cursor(op, (conv, device), (delivered, read), is_final)
+                self.check_cursor(op, conv, device, delivered, read, is_final)
             }
             OpValue::Connect { device, .. } => {
                 self.update_connections(device, op.time, |open| open + 1)
@@ -140,7 +140,8 @@ impl ReceiptState<'_> {
     fn on_confirm(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
+        conv: ConversationRef,
+        device: DeviceRef,
         seq: u64,
         read: bool,
     ) {
@@ -179,9 +180,11 @@ impl ReceiptState<'_> {
     fn check_status(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
+        conv: ConversationRef,
+        device: DeviceRef,
         seq: u64,
-        (delivered, read): (bool, bool),
+        delivered: bool,
+        read: bool,
     ) {
         self.findings.check(delivered || !read, || {
             Violation::new(
@@ -203,7 +206,7 @@ impl ReceiptState<'_> {
         });
         if delivered {
             notified.advance(seq, read, op.index as u32);
-            self.check_receipt_given(op, (conv, device), seq, read);
+            self.check_receipt_given(op, conv, device, seq, read);
         }
     }
 
@@ -211,7 +214,8 @@ impl ReceiptState<'_> {
     fn check_receipt_given(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
+        conv: ConversationRef,
+        device: DeviceRef,
         seq: u64,
         read: bool,
     ) {
@@ -261,8 +265,10 @@ impl ReceiptState<'_> {
     fn check_cursor(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
-        (delivered, read): (u64, u64),
+        conv: ConversationRef,
+        device: DeviceRef,
+        delivered: u64,
+        read: u64,
         is_final: bool,
     ) {
         self.findings.check(read <= delivered, || {
@@ -286,15 +292,17 @@ impl ReceiptState<'_> {
         before.advance(delivered, false, op.index as u32);
         before.advance(read, true, op.index as u32);
         if is_final {
-            self.check_final_cursor(op, (conv, device), (delivered, read));
+            self.check_final_cursor(op, conv, device, delivered, read);
         }
     }
 
     fn check_final_cursor(
         &mut self,
         op: &Op,
-        (conv, device): (ConversationRef, DeviceRef),
-        (delivered, read): (u64, u64),
+        conv: ConversationRef,
+        device: DeviceRef,
+        delivered: u64,
+        read: u64,
     ) {
         let acked = self.acked.get(&(conv.0, device.0)).copied().unwrap_or_default();
         let lost = delivered < acked.delivered || read < acked.read;
@@ -332,8 +340,8 @@ impl ReceiptState<'_> {
                 for device in self.stable_devices(*user) {
                     let notified =
                         self.notified.get(&(conv.0, device.0)).copied().unwrap_or_default();
-                    self.check_notified(conv, device, (delivered, notified.delivered));
-                    self.check_notified(conv, device, (read, notified.read));
+                    self.check_notified(conv, device, delivered, notified.delivered);
+                    self.check_notified(conv, device, read, notified.read);
                 }
             }
         }
@@ -343,7 +351,8 @@ impl ReceiptState<'_> {
         &mut self,
         conv: ConversationRef,
         device: DeviceRef,
-        (confirmed, notified): (u64, u64),
+        confirmed: u64,
+        notified: u64,
     ) {
         let own = |seq| self.logs.get(conv, seq).filter(|observed| observed.entry.from == device);
         let Some(last) = (1..=confirmed).rev().find_map(own) else { return };

@@ -51,7 +51,7 @@ impl<'h> Consumers<'h> {
             0 => self.logs.get(conv, seq)?.entry,
             _ => MessageEntry { seq, from, order, hash, chain, time_ms: 0 },
         };
-        let (consumer, last) = self.advance((conv, device, connection), seq);
+        let (consumer, last) = self.advance(conv, device, connection, seq);
         let between = (last + 1..seq).filter_map(|seq| self.logs.get(conv, seq));
         let own = between.map(|observed| observed.entry).filter(|entry| entry.from == device);
         let messages =
@@ -62,7 +62,9 @@ impl<'h> Consumers<'h> {
     /// Advances the connection's consumer to `seq`. Returns the consumer and its previous seq.
     fn advance(
         &mut self,
-        (conv, device, connection): (ConversationRef, DeviceRef, u32),
+        conv: ConversationRef,
+        device: DeviceRef,
+        connection: u32,
         seq: u64,
     ) -> (u64, u64) {
         let position = self.positions.get(&(conv.0, device.0, connection)).copied();

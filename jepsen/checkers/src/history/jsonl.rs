@@ -188,7 +188,7 @@ mod tests {
             let user = recorder.user(observed);
             let observer = recorder.device(observer, "1");
             let presence = OpValue::Presence { observer, user, online: true };
-            recorder.record(1, 1, OpKind::Ok, (1, OpTransport::WebTransport), presence);
+            recorder.record(1, 1, OpKind::Ok, 1, OpTransport::WebTransport, presence);
             recorder.record_observation(1, 1, OpValue::FeedPoll);
             let (ops, names) = recorder.drain();
             writer.append(&names, &ops).expect("writing to a Vec cannot fail");

@@ -35,7 +35,8 @@ impl Recorder {
         time: u64,
         process: u32,
         kind: OpKind,
-        (node, transport): (u8, OpTransport),
+        node: u8,
+        transport: OpTransport,
         value: OpValue,
     ) -> u64 {
         let mut state = self.lock();
@@ -47,7 +48,7 @@ impl Recorder {
 
     /// Records an observation, which has no invocation, and returns its index.
     pub fn record_observation(&self, time: u64, node: u8, value: OpValue) -> u64 {
-        self.record(time, 0, OpKind::Ok, (node, OpTransport::None), value)
+        self.record(time, 0, OpKind::Ok, node, OpTransport::None, value)
     }
 
     /// Records a phase of a fault and returns the op's index.
@@ -65,7 +66,7 @@ impl Recorder {
             phase,
             keeps_quorum,
         };
-        self.record(time, NEMESIS, OpKind::Info, (0, OpTransport::None), value)
+        self.record(time, NEMESIS, OpKind::Info, 0, OpTransport::None, value)
     }
 
     /// Interns a conversation id.

@@ -4,7 +4,7 @@
 //! number if it has none. Two payloads with the same order number are two messages, of which at
 //! most one may be stored.
 
-use super::{KnownSeqs, StreamIndex};
+use super::{KnownSeq, KnownSeqs, StreamIndex};
 use crate::history::{ConversationRef, DeviceRef, History, MessageEntry, Op, OpKind, OpValue};
 use crate::int_map::IntMap;
 
@@ -28,7 +28,7 @@ pub(crate) struct SendAttempt {
     pub(crate) invoked_at: u64,
     /// The highest seq observed before the first invocation, and the index of the op that observed
     /// it.
-    pub(crate) known_before: (u64, u32),
+    pub(crate) known_before: KnownSeq,
     /// The next attempt in the list of those with the same order number.
     next: u32,
 }
@@ -55,7 +55,7 @@ impl SendAttempts {
                 let stream = attempts.streams.intern(conv, device);
                 if op.kind == OpKind::Invoke {
                     let known_before = known_seqs.before(conv, op.time);
-                    attempts.record_invocation(stream, (order, hash), op, known_before);
+                    attempts.record_invocation(stream, order, hash, op, known_before);
                 } else if let Some(id) = attempts.find(stream, order, hash) {
                     let attempt = &mut attempts.arena[id as usize];
                     match op.kind {
@@ -77,9 +77,10 @@ impl SendAttempts {
     fn record_invocation(
         &mut self,
         stream: usize,
-        (order, hash): (u64, u64),
+        order: u64,
+        hash: u64,
         op: &Op,
-        known_before: (u64, u32),
+        known_before: KnownSeq,
     ) {
         if let Some(id) = self.find(stream, order, hash) {
             let attempt = &mut self.arena[id as usize];
@@ -88,7 +89,7 @@ impl SendAttempts {
             return;
         }
         let id = self.arena.len() as u32;
-        let next = self.insert(stream, (order, hash), id);
+        let next = self.insert(stream, order, hash, id);
         let attempt = SendAttempt {
             hash,
             op: op.index as u32,
@@ -104,7 +105,7 @@ impl SendAttempts {
 
     /// Inserts an attempt at the head of the list for its order number and returns the previous
     /// head.
-    fn insert(&mut self, stream: usize, (order, hash): (u64, u64), id: u32) -> u32 {
+    fn insert(&mut self, stream: usize, order: u64, hash: u64, id: u32) -> u32 {
         if order == 0 {
             self.by_hash.insert((stream as u32, hash), id);
             return NO_ATTEMPT;

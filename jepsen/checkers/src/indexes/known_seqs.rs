@@ -13,6 +13,14 @@ pub(crate) struct KnownSeqs {
     marks: Vec<HighestSeq>,
 }
 
+/// A seq that some client has observed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KnownSeq {
+    pub(crate) seq: u64,
+    /// Index of the op that observed `seq`.
+    pub(crate) op: u32,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct HighestSeq {
     seq: u64,
@@ -30,10 +38,10 @@ impl KnownSeqs {
 
     /// Returns the highest seq observed strictly before `time`, and the index of the op that
     /// observed it.
-    pub(crate) fn before(&mut self, conv: ConversationRef, time: u64) -> (u64, u32) {
-        let Some(mark) = self.marks.get_mut(conv.0 as usize) else { return (0, 0) };
+    pub(crate) fn before(&mut self, conv: ConversationRef, time: u64) -> KnownSeq {
+        let Some(mark) = self.marks.get_mut(conv.0 as usize) else { return KnownSeq::default() };
         mark.advance_to(time);
-        (mark.seq, mark.op)
+        KnownSeq { seq: mark.seq, op: mark.op }
     }
 
     /// Records the seqs that an op observed.

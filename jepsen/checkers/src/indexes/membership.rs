@@ -103,7 +103,7 @@ impl Memberships {
             OpValue::ChangeMembers { at_seq, .. } if succeeded => at_seq,
             _ => None,
         });
-        let known = known_seqs.before(*conv, op.time).0;
+        let known = known_seqs.before(*conv, op.time).seq;
         let change = MembershipChange {
             is_join: true,
             succeeded,

@@ -64,7 +64,7 @@ pub(super) fn rate(history: &History) -> String {
         counts[line][bucket(op.time, end_time)] += 1.0 / seconds.max(1e-9);
     }
     let max_rate = counts.iter().flatten().copied().fold(0.0, f64::max);
-    let mut chart = Chart::new("completions per second", HEIGHT, end_time, (max_rate, "/s"));
+    let mut chart = Chart::new("completions per second", HEIGHT, end_time, max_rate, "/s");
     draw_fault_bands(history, &mut chart);
     let names = [("ok", COLOURS[1]), ("fail", COLOURS[2]), ("unknown", COLOURS[4])];
     for (line, (_, colour)) in counts.iter().zip(names) {
@@ -104,7 +104,7 @@ pub(super) fn latency(history: &History) -> String {
     let p50 = line(0.5);
     let p99 = line(0.99);
     let max_latency = p99.iter().map(|(_, value)| *value).fold(0.0, f64::max);
-    let mut chart = Chart::new("send latency", HEIGHT, end_time, (max_latency, "ms"));
+    let mut chart = Chart::new("send latency", HEIGHT, end_time, max_latency, "ms");
     draw_fault_bands(history, &mut chart);
     chart.line(&p99, COLOURS[4]);
     chart.line(&p50, COLOURS[0]);
@@ -127,14 +127,14 @@ pub(super) fn leaders(history: &History) -> String {
     }
     let end_time = last_op_time(history);
     let rows = shards.len().min(SHARDS_MAX);
-    let mut chart = Chart::new("leaders by shard", height_for_rows(rows), end_time, (1.0, ""));
+    let mut chart = Chart::new("leaders by shard", height_for_rows(rows), end_time, 1.0, "");
     draw_fault_bands(history, &mut chart);
     for (row, (shard, terms)) in shards.iter().take(SHARDS_MAX).enumerate() {
         chart.label(row, &format!("shard {shard}"));
         for (index, (from, node, term)) in terms.iter().enumerate() {
             let to = terms.get(index + 1).map_or(end_time, |(next, ..)| *next);
             let colour = COLOURS[usize::from(*node) % COLOURS.len()];
-            chart.bar(row, (*from, to), colour, &format!("n{node}, term {term}"));
+            chart.bar(row, *from, to, colour, &format!("n{node}, term {term}"));
         }
     }
     let names: Vec<String> = (1..=5).map(|node| format!("n{node}")).collect();

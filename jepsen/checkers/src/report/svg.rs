@@ -22,7 +22,8 @@ impl Chart {
         title: &str,
         height: f64,
         time_max: u64,
-        (value_max, unit): (f64, &str),
+        value_max: f64,
+        unit: &str,
     ) -> Chart {
         let time_max = time_max.max(1);
         let value_max = if value_max > 0.0 { value_max } else { 1.0 };
@@ -98,7 +99,7 @@ impl Chart {
     }
 
     /// Draws a bar in a row, counted from the top, with `text` as its tooltip.
-    pub(super) fn bar(&mut self, row: usize, (from, to): (u64, u64), colour: &str, text: &str) {
+    pub(super) fn bar(&mut self, row: usize, from: u64, to: u64, colour: &str, text: &str) {
         let left = self.x(from);
         let right = self.x(to);
         let y = TOP + row as f64 * ROW_HEIGHT;

@@ -137,7 +137,8 @@ impl HistoryBuilder {
         &mut self,
         conv: &str,
         device: &str,
-        (order, hash): (u64, u64),
+        order: u64,
+        hash: u64,
         seq: u64,
         error: Option<&str>,
     ) -> OpValue {
@@ -165,7 +166,7 @@ impl HistoryBuilder {
         hash: u64,
     ) -> u32 {
         let process = self.new_process();
-        let value = self.send_value(conv, device, (order, hash), 0, None);
+        let value = self.send_value(conv, device, order, hash, 0, None);
         self.record(process, OpKind::Invoke, value);
         process
     }
@@ -181,12 +182,11 @@ impl HistoryBuilder {
         seq: u64,
         error: Option<&str>,
     ) {
-        let value = self.send_value(conv, device, (order, default_hash(device, order)), seq, error);
+        let value = self.send_value(conv, device, order, default_hash(device, order), seq, error);
         self.record(process, kind, value);
     }
 
     /// Invokes a send and completes it immediately with the given outcome, without storing it.
-    #[expect(clippy::too_many_arguments, reason = "keeps each step of a test on one line")]
     pub(crate) fn send_with_outcome(
         &mut self,
         device: &str,
@@ -228,7 +228,7 @@ impl HistoryBuilder {
             1 + self.log(conv).iter().filter(|entry| entry.from == self.device(device)).count()
                 as u64;
         let seq = self.store_with_hash(conv, device, order, hash);
-        let value = self.send_value(conv, device, (0, hash), seq, None);
+        let value = self.send_value(conv, device, 0, hash, seq, None);
         self.record(process, OpKind::Ok, value);
     }
 
@@ -314,7 +314,6 @@ impl HistoryBuilder {
         self.read_page(conv, device, after, entries, Some(head), ReadLevel::Linearizable);
     }
 
-    #[expect(clippy::too_many_arguments, reason = "keeps each step of a test on one line")]
     pub(crate) fn read_page(
         &mut self,
         conv: &str,
@@ -408,7 +407,8 @@ impl HistoryBuilder {
         &mut self,
         conv: &str,
         device: &str,
-        (epoch, hash): (u64, u64),
+        epoch: u64,
+        hash: u64,
         kind: OpKind,
         at_seq: Option<u64>,
     ) {
@@ -430,7 +430,8 @@ impl HistoryBuilder {
     pub(crate) fn fetch(
         &mut self,
         asset: u32,
-        (hash, gone): (u64, bool),
+        hash: u64,
+        gone: bool,
         kind: OpKind,
         is_final: bool,
     ) {

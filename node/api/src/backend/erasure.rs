@@ -83,7 +83,6 @@ fn describe_deletion(user: &UserId, erase: bool) -> String {
     responses((status = 200, description = "The deleted account.", body = User)),
     extensions(("x-problem-codes" = json!(["wrong_credentials"]))),
 )]
-#[expect(clippy::too_many_arguments, reason = "each is an extractor")]
 pub(crate) async fn delete_own_account(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
@@ -242,7 +241,7 @@ pub(crate) async fn remove_reaction(
     let user = parse_user_id("userId", &user)?;
     let id = state.existing_message(&id).await?;
     state.audit(&backend, format!("remove the reaction of {user} to message {id}")).await?;
-    erase_reactions(&state.shards, &user, (id.conversation, Some(id.seq))).await?;
+    erase_reactions(&state.shards, &user, id.conversation, Some(id.seq)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -284,7 +283,7 @@ pub(crate) async fn remove_reaction_in_group(
     if !visible.is_some_and(|visible| visible.contains(seq)) {
         return Err(Problem::from_code(ProblemCode::NoSuchMessage).into());
     }
-    erase_reactions(&state.shards, &user, (conversation, Some(seq))).await?;
+    erase_reactions(&state.shards, &user, conversation, Some(seq)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -157,7 +157,9 @@ pub(crate) async fn list_webhooks(
     State(state): State<Arc<ApiState>>,
     _backend: Backend,
 ) -> Result<Json<WebhookList>, ApiError> {
-    let webhooks = state.feed.webhooks().await?.into_iter().map(webhook_response).collect();
+    let webhooks = state.feed.webhooks().await?;
+    let webhooks =
+        webhooks.into_iter().map(|(id, webhook)| webhook_response(id, webhook)).collect();
     Ok(Json(WebhookList { webhooks }))
 }
 
@@ -199,7 +201,7 @@ fn parse_types(names: &[events::EventType]) -> Result<BTreeSet<EventType>, Probl
     })
 }
 
-fn webhook_response((id, webhook): (u64, Webhook)) -> events::Webhook {
+fn webhook_response(id: u64, webhook: Webhook) -> events::Webhook {
     let Webhook { url, types, created_at, progress, .. } = webhook;
     let types = EventType::ALL.into_iter().filter(|kind| types.is_empty() || types.contains(kind));
     let (failed_at, last_failure) = progress.failure.unzip();

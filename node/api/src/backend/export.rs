@@ -97,7 +97,7 @@ impl Export {
         let mut ids = pin!(history::conversations_ever_joined(&state.shards, &user));
         while let Some(id) = ids.try_next().await? {
             if let Some(participation) = Participation::read(&state.shards, id, &user).await? {
-                self.write(line(&membership(id, (&participation.view, list.get(&id)), &user)))
+                self.write(line(&membership(id, &participation.view, list.get(&id), &user)))
                     .await?;
                 self.write_messages(id, participation).await?;
                 self.write_changes(id).await?;
@@ -309,7 +309,8 @@ impl KeyRead for ReadAssets {
 
 fn membership(
     id: ConversationId,
-    (view, entry): (&ConversationView, Option<&ConversationListEntry>),
+    view: &ConversationView,
+    entry: Option<&ConversationListEntry>,
     user: &UserId,
 ) -> ExportLine {
     let (muted, pinned, archived) =

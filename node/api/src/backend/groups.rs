@@ -94,7 +94,7 @@ pub(crate) async fn update(
 ) -> Result<Json<UpdatedGroup>, ApiError> {
     let group = parse_group_id("group", &group)?;
     let (command, updated) = parse_update(&group, (&group).into(), request)?;
-    state.manage_group((&backend, "update".to_owned()), &group, (&command, &[]), |_| false).await?;
+    state.manage_group(&backend, "update".to_owned(), &group, &command, &[], |_| false).await?;
     Ok(Json(updated))
 }
 
@@ -119,7 +119,7 @@ pub(crate) async fn delete(
     let group = parse_group_id("group", &group)?;
     let command = Command::DeleteGroup { by: (&group).into() };
     let act = "delete".to_owned();
-    state.manage_group((&backend, act), &group, (&command, &[]), |it| it.head.deleted).await?;
+    state.manage_group(&backend, act, &group, &command, &[], |it| it.head.deleted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -184,9 +184,10 @@ pub(crate) async fn add_members(
     state.lists.check_group_list_capacity(id, &by, &members).await?;
     let users = Vec::from_iter(members.clone());
     let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
-    let act = (&backend, format!("add {} to", names.join(", ")));
     let command = Command::AddMembers { by, members: members.clone(), passive: false };
-    if let Err(problem) = state.manage_group(act, &group, (&command, &[]), |_| false).await {
+    let act = format!("add {} to", names.join(", "));
+    if let Err(problem) = state.manage_group(&backend, act, &group, &command, &[], |_| false).await
+    {
         return Err(state.name_refused_member(problem, id, &users).await.into());
     }
     state.lists.add_group_to_lists(&group, &members).await;
@@ -222,10 +223,10 @@ pub(crate) async fn set_role(
 ) -> Result<Json<Membership>, ApiError> {
     let group = parse_group_id("group", &group)?;
     let member = parse_user_id("user", &member)?;
-    let act = (&backend, format!("set the role of {member} in"));
     let command =
         Command::SetRole { by: (&group).into(), member: member.clone(), role: role.into() };
-    state.manage_group(act, &group, (&command, &[]), |_| false).await?;
+    let act = format!("set the role of {member} in");
+    state.manage_group(&backend, act, &group, &command, &[], |_| false).await?;
     let GroupIds { group_id, conversation_id } = group_ids(&group, ConversationId::group(&group));
     Ok(Json(Membership { group_id, conversation_id, user_id: (&member).into(), role }))
 }
@@ -258,10 +259,10 @@ pub(crate) async fn remove_member(
 ) -> Result<StatusCode, ApiError> {
     let group = parse_group_id("group", &group)?;
     let member = parse_user_id("user", &member)?;
-    let act = (&backend, format!("remove {member} from"));
     let command = Command::RemoveMember { by: (&group).into(), member: member.clone() };
     let is_gone = |roster: &Roster| !roster.is_member(&member);
-    state.manage_group(act, &group, (&command, slice::from_ref(&member)), is_gone).await?;
+    let act = format!("remove {member} from");
+    state.manage_group(&backend, act, &group, &command, slice::from_ref(&member), is_gone).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -271,9 +272,11 @@ impl ApiState {
     /// [`Self::check_applied`]; a command that accepts its own repetition needs neither.
     async fn manage_group(
         &self,
-        (backend, act): (&Backend, String),
+        backend: &Backend,
+        act: String,
         group: &GroupId,
-        (command, users): (&Command, &[UserId]),
+        command: &Command,
+        users: &[UserId],
         is_applied: impl Fn(&Roster) -> bool,
     ) -> Result<(), Problem> {
         command.check_size()?;
@@ -288,7 +291,7 @@ impl ApiState {
             workers::cleanup::hand_over(&self.shards, id, member).await?;
         }
         let proposed = self.propose_to_conversation(id, command).await?;
-        self.check_applied(id, (&by, users), &proposed, is_applied).await
+        self.check_applied(id, &by, users, &proposed, is_applied).await
     }
 }
 

@@ -74,7 +74,7 @@ pub(crate) async fn create(
         state.hold_files(number).await?;
         return respond(false, number);
     }
-    let report = state.build_report(caller.user, message, (request.reason, claimed)).await?;
+    let report = state.build_report(caller.user, message, request.reason, claimed).await?;
     let proposed = state.propose_to_reports(ReportCommand::Create(Box::new(report))).await?;
     let is_new = proposed.retried || matches!(proposed.outcome, Outcome::Accepted(_));
     let number = commit_info(&proposed.outcome)?.order.0;
@@ -134,7 +134,7 @@ pub(crate) async fn download(
     let id = asset.parse().ok().filter(|id| report.context.files.iter().any(|it| it.asset == *id));
     let id = id.ok_or_else(not_found)?;
     let asset = state.assets.current_record(id).await?.ok_or_else(not_found)?;
-    send_asset(&state, &report.reporter, (id, asset), request).await
+    send_asset(&state, &report.reporter, id, asset, request).await
 }
 
 /// Delete a report.
@@ -239,7 +239,8 @@ impl ApiState {
         &self,
         reporter: UserId,
         id: CanonicalId,
-        (reason, claimed): (String, String),
+        reason: String,
+        claimed: String,
     ) -> Result<Report, Problem> {
         let query = ReadReportedMessage { reporter: reporter.clone(), id };
         let PatchedMessage { message: Message { sender, mut body, .. }, patch } =

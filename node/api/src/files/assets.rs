@@ -166,14 +166,15 @@ pub(crate) async fn serve(
     request: Request,
 ) -> Result<Response, ApiError> {
     let asset = state.assets.authorize_read(user, id, consistency).await?;
-    send_asset(state, user, (id, asset), request).await
+    send_asset(state, user, id, asset, request).await
 }
 
 /// Answers a `GET` or `HEAD` request that has been authorized. It counts as a download of `user`.
 pub(crate) async fn send_asset(
     state: &ApiState,
     user: &UserId,
-    (id, asset): (AssetId, Asset),
+    id: AssetId,
+    asset: Asset,
     request: Request,
 ) -> Result<Response, ApiError> {
     let etag = strong_etag(&asset.sha256.0);

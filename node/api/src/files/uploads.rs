@@ -108,13 +108,14 @@ pub(crate) async fn create(
     let (head, body) = request.into_parts();
     let body = body_chunks(body);
     let quota_bytes = state.pipeline.policies.quota_bytes(&caller);
-    let created = create_upload(&state, (caller.user, quota_bytes), &head.headers, body).await;
+    let created = create_upload(&state, caller.user, quota_bytes, &head.headers, body).await;
     tus_response(created)
 }
 
 async fn create_upload(
     state: &ApiState,
-    (owner, quota_bytes): (UserId, u64),
+    owner: UserId,
+    quota_bytes: u64,
     headers: &HeaderMap,
     body: BodyChunks,
 ) -> Result<Response, Problem> {

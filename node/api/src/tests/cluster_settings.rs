@@ -121,7 +121,8 @@ async fn inactive_session_expires_and_active_session_does_not() {
     let mut used = refresh(&state, &idle).await;
     assert_eq!(used.status, StatusCode::OK, "the default is 90 days: {}", used.body);
     change_setting(&fake, Setting::RefreshTokenTtl(2 * DAY));
-    let [connected, abandoned] = [sign_in(&state).await, sign_in(&state).await];
+    let connected = sign_in(&state).await;
+    let abandoned = sign_in(&state).await;
     let device = text(&connected, "deviceId").parse().expect("a device");
     let connected_device = Identity { user: user("alice"), device };
     for _ in 0..5 {

@@ -49,7 +49,7 @@ pub(crate) async fn ban(
     Caller(caller): Caller,
     PathParams(group, user): PathParams,
 ) -> Result<StatusCode, ApiError> {
-    state.set_ban(&caller, (&group, &user), true).await
+    state.set_ban(&caller, &group, &user, true).await
 }
 
 /// Lift a ban.
@@ -77,7 +77,7 @@ pub(crate) async fn unban(
     Caller(caller): Caller,
     PathParams(group, user): PathParams,
 ) -> Result<StatusCode, ApiError> {
-    state.set_ban(&caller, (&group, &user), false).await
+    state.set_ban(&caller, &group, &user, false).await
 }
 
 /// List a group's banned users.
@@ -121,7 +121,8 @@ impl ApiState {
     async fn set_ban(
         &self,
         caller: &Identity,
-        (group, user): (&str, &str),
+        group: &str,
+        user: &str,
         banned: bool,
     ) -> Result<StatusCode, ApiError> {
         let id = ConversationId::group(&extract::parse_group_id("group", group)?);

@@ -239,7 +239,7 @@ pub(crate) async fn list(
     let after = ChangeNumber(cursor.after.unwrap_or(0));
     let consistency = parse_consistency(&consistency);
     let (changes, next) =
-        state.history.changes(&caller.user, id, (after, limit), consistency).await?;
+        state.history.changes(&caller.user, id, after, limit, consistency).await?;
     let changes = changes.iter().map(Into::into).collect();
     Ok(Json(ChangePage { changes, next_after: next.map(|number| number.0) }))
 }

@@ -73,9 +73,9 @@ pub(crate) async fn unread(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<api::UnreadTotal>, ApiError> {
     let _scan = state.lists.scan_locks.lock(&caller.user).await;
-    let how = (parse_recency(&consistency), CountFor::Request);
     let UnreadTotal { messages, conversations } =
-        unread_total(&state.shards, &caller.user, how).await?;
+        unread_total(&state.shards, &caller.user, parse_recency(&consistency), CountFor::Request)
+            .await?;
     Ok(Json(api::UnreadTotal {
         messages: messages.count,
         conversations,

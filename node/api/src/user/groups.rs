@@ -111,7 +111,7 @@ pub(crate) async fn create(
             && has_name(conversation, &name)
             && has_role(conversation, by, Role::Owner)
     };
-    state.check_applied(id, (by, slice::from_ref(by)), &proposed, is_created).await?;
+    state.check_applied(id, by, slice::from_ref(by), &proposed, is_created).await?;
     state.lists.add_group_to_lists(&group, &all_members).await;
     Ok((StatusCode::CREATED, Json(group_ids(&group, id))))
 }
@@ -187,7 +187,7 @@ pub(crate) async fn add(
         |conversation: &Roster| members.iter().all(|member| conversation.is_member(member));
     let users: Vec<UserId> = members.iter().cloned().collect();
     if let Err(problem) =
-        state.check_applied(id, (&caller.user, &users), &proposed, are_members).await
+        state.check_applied(id, &caller.user, &users, &proposed, are_members).await
     {
         return Err(state.name_refused_member(problem, id, &users).await.into());
     }
@@ -229,7 +229,7 @@ pub(crate) async fn update(
     let is_renamed = |conversation: &Roster| {
         updated.name.as_ref().is_some_and(|name| has_name(conversation, name))
     };
-    state.check_applied(id, (&caller.user, &[]), &proposed, is_renamed).await?;
+    state.check_applied(id, &caller.user, &[], &proposed, is_renamed).await?;
     Ok(Json(updated))
 }
 
@@ -270,7 +270,7 @@ pub(crate) async fn set_role(
     state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_set = |conversation: &Roster| has_role(conversation, &member, role);
-    state.check_applied(id, (&caller.user, slice::from_ref(&member)), &proposed, is_set).await?;
+    state.check_applied(id, &caller.user, slice::from_ref(&member), &proposed, is_set).await?;
     Ok(Json(Membership {
         group_id: (&group).into(),
         conversation_id: id.into(),
@@ -315,7 +315,7 @@ pub(crate) async fn remove(
     let command = Command::RemoveMember { by: caller.user.clone(), member: member.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_gone = |conversation: &Roster| !conversation.is_member(&member);
-    state.check_applied(id, (&caller.user, slice::from_ref(&member)), &proposed, is_gone).await?;
+    state.check_applied(id, &caller.user, slice::from_ref(&member), &proposed, is_gone).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -345,7 +345,7 @@ pub(crate) async fn delete(
     let command = Command::DeleteGroup { by: caller.user.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_deleted = |conversation: &Roster| conversation.head.deleted;
-    state.check_applied(id, (&caller.user, &[]), &proposed, is_deleted).await?;
+    state.check_applied(id, &caller.user, &[], &proposed, is_deleted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

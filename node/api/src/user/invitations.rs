@@ -162,7 +162,7 @@ pub(crate) async fn accept(
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_member = |conversation: &Roster| conversation.is_member(&caller.user);
     let users = std::slice::from_ref(&caller.user);
-    state.check_applied(id, (&caller.user, users), &proposed, is_member).await?;
+    state.check_applied(id, &caller.user, users, &proposed, is_member).await?;
     state.lists.add_group_to_lists(&invitation.group, &BTreeSet::from([caller.user])).await;
     Ok(Json(group_ids(&invitation.group, id)))
 }
@@ -283,8 +283,9 @@ impl Query for PreviewInvitation {
             revoked_invitations: shard.revoked_invitations(self.id, &self.inviter)?,
             ..PrefetchedRows::default()
         };
-        let invitation = (&self.inviter, self.invitation);
-        group.check_invitation(self.now, &self.user, invitation, &rows).map_err(Problem::from)?;
+        group
+            .check_invitation(self.now, &self.user, &self.inviter, self.invitation, &rows)
+            .map_err(Problem::from)?;
         match group.head.kind {
             ConversationKind::Group { name, .. } => Ok(name),
             ConversationKind::Direct { .. } => Err(not_found().into()),

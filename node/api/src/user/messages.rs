@@ -69,7 +69,7 @@ pub(crate) async fn list(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<HistoryPage>, ApiError> {
     let target = HistoryScope::Name(extract::parse_user_id("userId", &name)?);
-    history_response(&state, &caller.user, target, (&cursor, &limit, &consistency)).await
+    history_response(&state, &caller.user, target, &cursor, &limit, &consistency).await
 }
 
 /// List the messages of a conversation.
@@ -106,14 +106,16 @@ pub(crate) async fn list_by_conversation(
 ) -> Result<Json<HistoryPage>, ApiError> {
     let id = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let target = HistoryScope::Conversation(id);
-    history_response(&state, &caller.user, target, (&cursor, &limit, &consistency)).await
+    history_response(&state, &caller.user, target, &cursor, &limit, &consistency).await
 }
 
 async fn history_response(
     state: &ApiState,
     user: &UserId,
     target: HistoryScope,
-    (cursor, limit, consistency): (&HistoryCursorQuery, &LimitQuery, &ConsistencyQuery),
+    cursor: &HistoryCursorQuery,
+    limit: &LimitQuery,
+    consistency: &ConsistencyQuery,
 ) -> Result<Json<HistoryPage>, ApiError> {
     let query = HistoryQuery {
         target,

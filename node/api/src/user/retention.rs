@@ -89,7 +89,7 @@ impl ApiState {
         let command = Command::SetRetention { by: caller.user.clone(), retention };
         self.pipeline.check_management(caller, id, &command).await?;
         let proposed = self.propose_to_conversation(id, &command).await?;
-        self.check_applied(id, (&caller.user, &[]), &proposed, |conversation| {
+        self.check_applied(id, &caller.user, &[], &proposed, |conversation| {
             conversation.head.retention == retention
         })
         .await?;

@@ -100,7 +100,7 @@ impl Query for ReadThread {
         // Replies are listed even if the first message has expired, or precedes the user's join.
         let hidden_up_to = Seq(visible.visible_from.0.saturating_sub(1));
         if !(visible.expired.0..=visible.last_seq).contains(&root)
-            && shard.replies((id, root), hidden_up_to, 1)?.is_empty()
+            && shard.replies(id, root, hidden_up_to, 1)?.is_empty()
         {
             return Err(not_found().into());
         }
@@ -110,7 +110,7 @@ impl Query for ReadThread {
             .map(|after| visible.resolve(shard, &MessageRef::Id(after), "after_id"));
         let after = after.transpose()?.unwrap_or(Seq(0)).min(visible.last_seq).max(hidden_up_to);
         let mut seqs = Vec::from_iter((root > after).then_some(root));
-        seqs.extend(shard.replies((id, root), after, self.limit + 1)?);
+        seqs.extend(shard.replies(id, root, after, self.limit + 1)?);
         seqs.retain(|seq| visible.contains(*seq));
         let mut page = visible.empty_page();
         let mut size = PageSize::new(PAGE_BYTES_MAX);

@@ -114,8 +114,8 @@ mod tests {
         let chunks = vec![repo.put(&Chunk::Assets(vec![stored])).expect("written")];
         let reread = RereadStats { until_ms: REREAD_UNTIL_MS, ..RereadStats::default() };
         let assets = AssetSection { reread, chunks, ..AssetSection::default() };
-        let times = (REREAD_UNTIL_MS, REREAD_UNTIL_MS + 1);
-        let earlier = Manifest { assets, ..manifest(&repo, times, 0, Vec::new()) };
+        let empty = manifest(&repo, REREAD_UNTIL_MS, REREAD_UNTIL_MS + 1, 0, Vec::new());
+        let earlier = Manifest { assets, ..empty };
         repo.publish(&earlier).expect("written");
         let asset = Asset {
             owner: UserId::parse("anna").expect("valid"),

@@ -161,8 +161,8 @@ impl BackupCapture {
         limiter: &mut ByteRateLimiter,
     ) -> Result<(AssetSection, ChunkWriter), Error> {
         let mut asset_list = AssetListBuilder::new(PreviousBackup::default());
-        for asset in assets {
-            writer = self.capture_asset(asset, writer, &mut asset_list, limiter).await?;
+        for (id, asset) in assets {
+            writer = self.capture_asset(id, asset, writer, &mut asset_list, limiter).await?;
         }
         let writer = asset_list.flush(writer).await?;
         Ok((asset_list.section, writer))

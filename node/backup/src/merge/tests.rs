@@ -118,8 +118,14 @@ impl Disaster {
             command: chat::Command::Send(message),
         };
         let group = self.cluster.shard_of(Slot(self.sender.slot()));
-        let entry = (100, vec![create.encode(), send.encode()]);
-        raft::force_single_voter(&journal, group, NodeId(1), entry).expect("writable");
+        raft::force_single_voter(
+            &journal,
+            group,
+            NodeId(1),
+            100,
+            vec![create.encode(), send.encode()],
+        )
+        .expect("writable");
         journal.close();
     }
 
@@ -150,7 +156,7 @@ impl Disaster {
                 chunks: vec![repo.put(&Chunk::Rows(rows)).expect("writable")],
             });
         }
-        let backup = Manifest { groups, ..manifest(&repo, (10, 11), INDEX, Vec::new()) };
+        let backup = Manifest { groups, ..manifest(&repo, 10, 11, INDEX, Vec::new()) };
         repo.publish(&backup).expect("writable");
         RestoreSource { dir, key, backup: None, to_ms: None }
     }

@@ -98,10 +98,10 @@ impl Fixture {
         let mut archive = repo.archive();
         for (at_ms, index, entries) in [(90, 0, &early[..0]), (125, 2, early), (150, 6, late)] {
             let chunk = archive.put(&Chunk::Entries(entries.to_vec())).expect("written");
-            let segment = manifest(&archive, (at_ms, at_ms + 1), index, vec![chunk]);
+            let segment = manifest(&archive, at_ms, at_ms + 1, index, vec![chunk]);
             archive.publish(&segment).expect("written");
         }
-        let backup = manifest(&repo, (100, 105), 0, Vec::new());
+        let backup = manifest(&repo, 100, 105, 0, Vec::new());
         Self { repo, backup, _dir: dir }
     }
 
@@ -126,7 +126,8 @@ impl Fixture {
 
 pub(crate) fn manifest(
     repo: &BackupRepository,
-    times: (u64, u64),
+    started_at_ms: u64,
+    ended_at_ms: u64,
     index: u64,
     log: Vec<ChunkRef>,
 ) -> Manifest {
@@ -143,12 +144,12 @@ pub(crate) fn manifest(
     Manifest {
         schema: SCHEMA.into(),
         version: FORMAT_VERSION,
-        id: archive::ArchiveSegment::new(90, times.0, 1).id,
+        id: archive::ArchiveSegment::new(90, started_at_ms, 1).id,
         cluster: "test".into(),
         history_epoch: 0,
         node: 1,
-        started_at_ms: times.0,
-        ended_at_ms: times.1,
+        started_at_ms,
+        ended_at_ms,
         key: repo.key_id(),
         groups: vec![section(0, 0), section(GROUP.0, chat::SLOTS)],
         assets: AssetSection::default(),

@@ -74,10 +74,10 @@ pub(crate) fn backup_at(
     repo: &mut BackupRepository,
     id: &str,
     chunks: Vec<ChunkRef>,
-    times: (u64, u64),
+    started_at_ms: u64,
+    ended_at_ms: u64,
 ) {
     let manifest = backup(repo, id, chunks, Vec::new());
-    let (started_at_ms, ended_at_ms) = times;
     let manifest = Manifest { started_at_ms, ended_at_ms, ..manifest };
     repo.publish(&manifest).expect("the manifest is rewritten");
 }
@@ -203,7 +203,7 @@ fn burst_of_backups_does_not_displace_earlier_days() {
     let hour = 3_600_000;
     let busy = 3 * DAY;
     for (id, at_ms) in (0..).zip([DAY, 2 * DAY, busy, busy + hour, busy + 2 * hour]) {
-        backup_at(&mut repo, &format!("{id}"), vec![chunk], (at_ms, at_ms + 1));
+        backup_at(&mut repo, &format!("{id}"), vec![chunk], at_ms, at_ms + 1);
     }
     let remaining_after_prune = |keep| {
         repo.prune(keep, DAY / 2, NOW).expect("pruned");
@@ -219,7 +219,7 @@ fn backups_are_ordered_by_start_time_not_by_name() {
     let mut repo = fixture.repo(1);
     // The clock was ahead when "9" was taken.
     for (id, started_at_ms) in [("1", 100), ("9", 900), ("2", 901)] {
-        backup_at(&mut repo, id, Vec::new(), (started_at_ms, started_at_ms + 1));
+        backup_at(&mut repo, id, Vec::new(), started_at_ms, started_at_ms + 1);
     }
     assert_eq!(ids(&repo), ["1", "9", "2"]);
 }
@@ -231,8 +231,8 @@ fn future_dated_backup_is_pruned_first() {
         let fixture = Fixture::new();
         let mut repo = fixture.repo(1);
         let chunk = repo.put(&rows(1)).expect("written");
-        for (id, times) in (1..).zip(times) {
-            backup_at(&mut repo, &format!("{id}"), vec![chunk], times);
+        for (id, (started_at_ms, ended_at_ms)) in (1..).zip(times) {
+            backup_at(&mut repo, &format!("{id}"), vec![chunk], started_at_ms, ended_at_ms);
         }
         repo.prune(keep, DAY / 2, 5 * DAY + 1).expect("pruned");
         ids(&repo)
@@ -273,7 +273,7 @@ fn pruning_by_time_can_empty_the_directory() {
     let chunks = [1, 2].map(|day| {
         let chunk = repo.put(&rows(day)).expect("written");
         let at_ms = u64::from(day) * DAY;
-        backup_at(&mut repo, &day.to_string(), vec![chunk], (at_ms, at_ms + 1));
+        backup_at(&mut repo, &day.to_string(), vec![chunk], at_ms, at_ms + 1);
         chunk
     });
     let stored = || chunks.map(|chunk| fixture.chunk_path(&chunk).exists());

@@ -73,7 +73,7 @@ impl BackupService {
         let config = deps.config.clone();
         let tables = Arc::clone(&deps.tables);
         blocking(move || {
-            copy_shards(&plan, (&config, &cluster), &shards, &*tables)?;
+            copy_shards(&plan, &config, &cluster, &shards, &*tables)?;
             let is_lost = |slot: u16| shards.values().any(|slots| slots.contains(&slot));
             let mut readers = iter::once(plan.reader()).chain(plan.replay.segments());
             readers.try_for_each(|reader| reader.restore_assets(Some(&blobs), is_lost))
@@ -96,7 +96,8 @@ impl BackupService {
 
 fn copy_shards(
     plan: &RestorePlan,
-    (config, cluster): (&Config, &ClusterConfig),
+    config: &Config,
+    cluster: &ClusterConfig,
     shards: &BTreeMap<GroupId, Range<u16>>,
     target: &dyn Tables,
 ) -> Result<(), Error> {

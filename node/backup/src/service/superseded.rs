@@ -211,9 +211,9 @@ mod tests {
         let [mut repo, mut foreign] = [1, 2].map(|byte| {
             BackupRepository::new(dir.path().to_owned(), &store::NodeKey::from_bytes([byte; 32]))
         });
-        backup_at(&mut repo, "copied", Vec::new(), (10, 11));
-        backup_at(&mut foreign, "foreign", Vec::new(), (20, 21));
-        backup_at(&mut repo, "after-a-clock-was-ahead", Vec::new(), (9_000, 31));
+        backup_at(&mut repo, "copied", Vec::new(), 10, 11);
+        backup_at(&mut foreign, "foreign", Vec::new(), 20, 21);
+        backup_at(&mut repo, "after-a-clock-was-ahead", Vec::new(), 9_000, 31);
         let times =
             |cluster, until_ms| superseding_times(&repo, cluster, until_ms).expect("listed");
         assert_eq!(times("test", u64::MAX), [10, 31]);

@@ -139,8 +139,7 @@ mod tests {
         }
     }
 
-    fn applied_row(slots: (u32, u32)) -> Row {
-        let (slots_from, slots_end) = slots;
+    fn applied_row(slots_from: u32, slots_end: u32) -> Row {
         let row = rows::AppliedState { index: 9, slots_from, slots_end, ..Default::default() };
         (keys::applied(GROUP), row::encode_applied(&row))
     }
@@ -158,7 +157,7 @@ mod tests {
             row(&[0, 7, 0x20, 1], b"one"),
             row(&[0, 7, 0x20, 2], b"two"),
             row(&[0, 9, 0x30, 2], b""),
-            applied_row((0, 64)),
+            applied_row(0, 64),
         ]
     }
 
@@ -210,7 +209,7 @@ mod tests {
         without.pop();
         assert!(hash_state(9, without, 3).is_err());
         let mut old = state();
-        old[3] = applied_row((0, 0));
+        old[3] = applied_row(0, 0);
         assert!(hash_state(9, old, 3).is_err());
     }
 }

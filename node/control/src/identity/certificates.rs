@@ -86,7 +86,7 @@ pub fn renew_if_due(
         Some(previous) => previous,
         None => {
             let expires_at_ms = now_ms + millis(CERTIFICATE_LIFETIME);
-            issue_certificates(config, cluster, ca, &names, (now_ms, expires_at_ms))?;
+            issue_certificates(config, cluster, ca, &names, now_ms, expires_at_ms)?;
             // Never earlier than the renewal request, even if this node's clock is behind.
             let issued_at_ms = now_ms.max(requested_at_ms.unwrap_or(0));
             let issuer = generation;
@@ -113,7 +113,8 @@ fn issue_certificates(
     cluster: &ClusterConfig,
     ca: &CaKeyPair,
     names: &[String],
-    (now_ms, until_ms): (u64, u64),
+    now_ms: u64,
+    until_ms: u64,
 ) -> Result<(), IdentityError> {
     let cluster = cluster.cluster.as_str();
     let files = IdentityPaths::in_data_dir(&config.data);

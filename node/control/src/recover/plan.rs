@@ -75,8 +75,8 @@ mod tests {
     use super::CopySource::{Backup, Node};
     use super::*;
 
-    fn copy(source: CopySource, group: u32, slots: Range<u16>, at: (u64, u64)) -> ShardCopy {
-        ShardCopy { source, history_epoch: 0, group, slots, term: at.0, index: at.1 }
+    fn copy(source: CopySource, group: u32, slots: Range<u16>, term: u64, index: u64) -> ShardCopy {
+        ShardCopy { source, history_epoch: 0, group, slots, term, index }
     }
 
     /// Returns the sources of shard 1 (slots 0 to 9) and shard 2 (10 to 19), each `None` if it is
@@ -91,25 +91,25 @@ mod tests {
 
     #[test]
     fn newest_copy_of_each_shard_is_chosen() {
-        let mut copies = vec![copy(Node(1), 1, 0..10, (2, 90)), copy(Node(2), 1, 0..10, (3, 80))];
+        let mut copies = vec![copy(Node(1), 1, 0..10, 2, 90), copy(Node(2), 1, 0..10, 3, 80)];
         assert_eq!(sources(&copies), [Some(vec![Node(2)]), None], "the term decides first");
-        copies.extend([copy(Backup, 1, 0..10, (3, 80)), copy(Backup, 2, 10..20, (1, 50))]);
+        copies.extend([copy(Backup, 1, 0..10, 3, 80), copy(Backup, 2, 10..20, 1, 50)]);
         assert_eq!(sources(&copies), [Some(vec![Node(2)]), Some(vec![Backup])]);
-        copies.push(copy(Node(1), 2, 10..20, (1, 49)));
+        copies.push(copy(Node(1), 2, 10..20, 1, 49));
         assert_eq!(sources(&copies)[1], Some(vec![Backup]), "the survivor was lagging");
-        copies.push(ShardCopy { history_epoch: 1, ..copy(Node(3), 2, 10..20, (1, 20)) });
+        copies.push(ShardCopy { history_epoch: 1, ..copy(Node(3), 2, 10..20, 1, 20) });
         assert_eq!(sources(&copies)[1], Some(vec![Node(3)]), "the others predate a recovery");
     }
 
     #[test]
     fn copy_from_before_a_split_provides_only_slots_without_a_later_copy() {
-        let backup = copy(Backup, 1, 0..20, (5, 50));
-        let parent = copy(Node(1), 1, 0..10, (5, 70));
-        let child = copy(Node(2), 2, 10..20, (1, 61));
+        let backup = copy(Backup, 1, 0..20, 5, 50);
+        let parent = copy(Node(1), 1, 0..10, 5, 70);
+        let child = copy(Node(2), 2, 10..20, 1, 61);
         assert_eq!(sources(&[backup.clone(), parent]), [Some(vec![Node(1)]), Some(vec![Backup])]);
         assert_eq!(sources(&[backup, child]), [Some(vec![Backup]), Some(vec![Node(2)])]);
         // Shard 2 was split into a group that the cluster config does not list yet.
-        let halves = [copy(Node(1), 2, 10..15, (1, 9)), copy(Node(1), 3, 15..20, (0, 9))];
+        let halves = [copy(Node(1), 2, 10..15, 1, 9), copy(Node(1), 3, 15..20, 0, 9)];
         assert_eq!(sources(&halves), [None, Some(vec![Node(1), Node(1)])]);
         assert_eq!(sources(&halves[..1]), [None, None], "half of a shard is not the shard");
     }

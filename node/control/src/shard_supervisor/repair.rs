@@ -144,12 +144,7 @@ impl ShardSupervisor {
                 RepairSource::Backup => {}
             }
             let keeps_feed = source == RepairSource::Replica;
-            offline::restart_at(
-                &*tables,
-                (group, slots),
-                &raft::repaired_state(position),
-                keeps_feed,
-            )
+            offline::restart_at(&*tables, group, slots, &raft::repaired_state(position), keeps_feed)
         });
         // The group purges its log when it starts, as after the installation of a snapshot.
         restarted.await?;

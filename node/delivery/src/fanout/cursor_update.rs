@@ -57,8 +57,8 @@ impl CursorUpdate {
         Some(Self {
             conversation: *conversation,
             user: user.clone(),
-            delivered: audience.clamp_to_join(user, *delivered),
-            read: audience.clamp_to_join(user, *read),
+            delivered: audience.clamp_to_join(user, delivered.0, delivered.1),
+            read: audience.clamp_to_join(user, read.0, read.1),
             read_on: *read_on,
             members: audience.members.len(),
             has_left: !audience.members.contains_key(user),
@@ -84,12 +84,13 @@ impl CursorUpdate {
             return self.read_on.is_some();
         }
         (wants_counts && self.reports_counts())
-            || self.raises_watermark((self.watermarks.delivered(user), self.watermarks.read(user)))
+            || self.raises_watermark(self.watermarks.delivered(user), self.watermarks.read(user))
     }
 
     /// Returns the users, at most three, who may need this update, or `None` if all members may.
     pub(crate) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
-        let affects_all = self.reports_counts() || self.raises_watermark(self.watermarks.overall());
+        let (delivered, read) = self.watermarks.overall();
+        let affects_all = self.reports_counts() || self.raises_watermark(delivered, read);
         (!affects_all).then(|| self.watermarks.furthest_behind().chain([&self.user]).collect())
     }
 
@@ -99,7 +100,7 @@ impl CursorUpdate {
 
     /// Returns whether this update raised one of the given watermarks. Before it, no watermark was above
     /// this user's old cursor.
-    fn raises_watermark(&self, (delivered, read): (Seq, Seq)) -> bool {
+    fn raises_watermark(&self, delivered: Seq, read: Seq) -> bool {
         let passes = |(from, to): (Seq, Seq), watermark: Seq| from < to.min(watermark);
         passes(self.delivered, delivered) || passes(self.read, read)
     }

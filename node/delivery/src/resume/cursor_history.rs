@@ -33,7 +33,7 @@ impl CursorAdvance {
         else {
             return None;
         };
-        let ranges = [*delivered, *read].map(|step| audience.clamp_to_join(user, step));
+        let ranges = [*delivered, *read].map(|(from, to)| audience.clamp_to_join(user, from, to));
         let moved = ranges.into_iter().filter(|(from, to)| from < to);
         let (from, to) = moved.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))?;
         Some(Self { conversation: *conversation, user_hash: hash_user(user), from, to })
@@ -65,12 +65,17 @@ impl CursorHistory {
     /// Records an advance in the batch with the first and last log index `indexes`, which must not
     /// precede any earlier one. Replicas apply different batches, so an index that a query got from
     /// another replica may lie within it. The advance then counts on both sides of that index.
-    pub(super) fn record(&mut self, indexes: (u64, u64), advance: &CursorAdvance) {
+    pub(super) fn record(&mut self, first_index: u64, last_index: u64, advance: &CursorAdvance) {
         if self.0.len() == ENTRIES_MAX {
-            self.merge_closest_pair(indexes.1);
+            self.merge_closest_pair(last_index);
         }
         let CursorAdvance { user_hash, from, to, .. } = *advance;
-        self.0.push(HistoryEntry { indexes, user_hash: Some(user_hash), from, to });
+        self.0.push(HistoryEntry {
+            indexes: (first_index, last_index),
+            user_hash: Some(user_hash),
+            from,
+            to,
+        });
     }
 
     /// Merges two adjacent entries. A device that disconnected between them then receives updates
@@ -92,7 +97,7 @@ impl CursorHistory {
 
     /// Returns the seq ranges that users other than `user` received or read after log index
     /// `after`, up to and including `up_to`.
-    pub(super) fn between(&self, (after, up_to): (u64, u64), user: &UserId) -> SeqRanges {
+    pub(super) fn between(&self, after: u64, up_to: u64, user: &UserId) -> SeqRanges {
         let user = Some(hash_user(user));
         let is_relevant = |entry: &&HistoryEntry| {
             entry.indexes.1 > after && entry.indexes.0 <= up_to && entry.user_hash != user
@@ -122,10 +127,10 @@ mod tests {
     #[test]
     fn between_returns_other_users_advances_in_the_index_range() {
         let mut history = CursorHistory::default();
-        history.record((10, 10), &advance("bob", 0, 3));
-        history.record((12, 12), &advance("alice", 0, 4));
-        history.record((14, 14), &advance("bob", 3, 5));
-        let newest = |after, up_to, name| history.between((after, up_to), &user(name)).newest();
+        history.record(10, 10, &advance("bob", 0, 3));
+        history.record(12, 12, &advance("alice", 0, 4));
+        history.record(14, 14, &advance("bob", 3, 5));
+        let newest = |after, up_to, name| history.between(after, up_to, &user(name)).newest();
         assert_eq!(newest(9, 20, "alice"), Some((Seq(0), Seq(5))));
         assert_eq!(newest(10, 20, "alice"), Some((Seq(3), Seq(5))));
         assert_eq!(
@@ -140,9 +145,8 @@ mod tests {
     #[test]
     fn advance_counts_on_both_sides_of_an_index_within_its_batch() {
         let mut history = CursorHistory::default();
-        history.record((11, 14), &advance("bob", 0, 3));
-        let has_advance =
-            |after, up_to| !history.between((after, up_to), &user("alice")).is_empty();
+        history.record(11, 14, &advance("bob", 0, 3));
+        let has_advance = |after, up_to| !history.between(after, up_to, &user("alice")).is_empty();
         assert!(has_advance(9, 12) && has_advance(12, 20));
         assert!(!has_advance(9, 10) && !has_advance(14, 20));
     }
@@ -151,10 +155,10 @@ mod tests {
     fn merged_history_omits_nothing_and_adds_a_bounded_excess() {
         let mut history = CursorHistory::default();
         for now in 1..=2000 {
-            history.record((now, now), &advance("bob", now - 1, now));
+            history.record(now, now, &advance("bob", now - 1, now));
             assert!(history.0.len() <= ENTRIES_MAX);
             for gap in [1, 2, 3, 10, 50, 300, 1000, 2000].into_iter().filter(|gap| *gap <= now) {
-                let ranges = history.between((now - gap, now), &user("alice"));
+                let ranges = history.between(now - gap, now, &user("alice"));
                 let (from, to) = ranges.newest().expect("the cursor has moved");
                 assert!(from.0 <= now - gap && to.0 == now, "{gap} before {now}: {ranges:?}");
                 assert!(now - from.0 <= gap * 8, "{gap} before {now}: {ranges:?}");

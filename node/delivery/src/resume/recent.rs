@@ -112,15 +112,16 @@ impl RecentChanges {
         group: GroupId,
         id: ConversationId,
         user: &UserId,
-        (since, until): (&AppliedIndexes, &AppliedIndexes),
+        since: &AppliedIndexes,
+        until: &AppliedIndexes,
     ) -> SeqRanges {
         let Some(shard) = self.shard(group) else { return SeqRanges::default() };
         // Without an upper bound, no hint can be relied on to report the later advances.
+        let since = since.get(&group.0).copied().unwrap_or_default();
         let until = until.get(&group.0).copied().unwrap_or(u64::MAX);
-        let between = (since.get(&group.0).copied().unwrap_or_default(), until);
         let shard = shard.lock();
         let record = shard.records.peek(&id);
-        record.map(|record| record.cursor_history.between(between, user)).unwrap_or_default()
+        record.map(|record| record.cursor_history.between(since, until, user)).unwrap_or_default()
     }
 
     fn shard(&self, group: GroupId) -> Option<Arc<Mutex<ShardChanges>>> {
@@ -175,10 +176,10 @@ impl RecentChanges {
         let advances: Vec<CursorAdvance> =
             self.pending_advances.lock().extract_if(.., is_in_batch).collect();
         conversations.iter().for_each(|id| shard.record_change(index, *id));
-        let indexes = (index.min(shard.published_index + 1), index);
+        let first_index = index.min(shard.published_index + 1);
         for advance in advances {
             if let Some(record) = shard.records.peek_mut(&advance.conversation) {
-                record.cursor_history.record(indexes, &advance);
+                record.cursor_history.record(first_index, index, &advance);
             }
         }
         shard.published_index = shard.published_index.max(index);
@@ -321,7 +322,7 @@ mod tests {
             recent.applied_indexes()
         };
         let newest_range = |since: &AppliedIndexes, until: &AppliedIndexes| {
-            recent.cursor_changes(ONE, id, &anna.user, (since, until)).newest()
+            recent.cursor_changes(ONE, id, &anna.user, since, until).newest()
         };
         for text in ["m1", "m2", "m3"] {
             fake.send_in(id, &anna, None, text);

@@ -89,7 +89,7 @@ pub(super) async fn join(
     let config = admin.meta.config();
     let node = config.node_by_identity(identity).expect("the admission was applied on this node");
     let validity = initial_validity(admin.api.clock.now().0);
-    let certified = issue_certificates(&config, (node, &key), &request.names, validity)?;
+    let certified = issue_certificates(&config, node, &key, &request.names, validity)?;
     let peers = config.nodes.iter().filter(|(id, _)| **id != node);
     let peers =
         peers.map(|(id, node)| JoinPeer { node: id.0, address: node.addresses.peer.clone() });
@@ -129,7 +129,8 @@ fn check_replaced_node_exists(config: &ClusterConfig, secret: Fingerprint) -> Re
 
 fn issue_certificates(
     config: &ClusterConfig,
-    (node, key): (NodeId, &PublicKey),
+    node: NodeId,
+    key: &PublicKey,
     names: &[String],
     validity: Validity,
 ) -> Result<transport::ca::NodeCertificates, Problem> {

@@ -49,7 +49,7 @@ pub fn keys() -> Vec<ConfigKey> {
     let schema = schema();
     let defaults = toml::Value::try_from(empty_config()).expect("an empty file is valid");
     let mut keys = Vec::new();
-    collect_keys(&schema, (&schema, Some(&defaults)), ("", ""), &mut keys);
+    collect_keys(&schema, &schema, Some(&defaults), "", "", &mut keys);
     keys.sort_by_key(|key| (key.path.contains('.'), key.path.clone()));
     keys
 }
@@ -63,8 +63,10 @@ fn empty_config() -> Config {
 /// help text of each key.
 fn collect_keys(
     root: &Value,
-    (node, default): (&Value, Option<&toml::Value>),
-    (prefix, context): (&str, &str),
+    node: &Value,
+    default: Option<&toml::Value>,
+    prefix: &str,
+    context: &str,
     keys: &mut Vec<ConfigKey>,
 ) {
     let properties = resolve_schema(root, node)["properties"].as_object();
@@ -77,12 +79,12 @@ fn collect_keys(
         if resolved["properties"].is_object() {
             // All limits share one type, so only the enclosing fields say what a key limits.
             let context = if prefix.starts_with("limits") { help.as_str() } else { "" };
-            collect_keys(root, (resolved, default), (&path, context), keys);
+            collect_keys(root, resolved, default, &path, context, keys);
             continue;
         }
         let items = resolve_schema(root, &resolved["items"]);
         if items["properties"].is_object() {
-            collect_keys(root, (items, None), (&format!("{path}[]"), ""), keys);
+            collect_keys(root, items, None, &format!("{path}[]"), "", keys);
         }
         let kind = type_name(resolved);
         keys.push(ConfigKey { path, kind, help, default: default.map(toml::Value::to_string) });

@@ -92,12 +92,11 @@ impl BinaryCodec {
         Ok(())
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
     pub(super) fn encode(&mut self, output: SessionOutput, out: &mut FrameBuffer) {
         let frame = match output {
             SessionOutput::Live(delivery) => return out.push(delivery.binary(live_frame)),
             SessionOutput::Messages { kind, messages, patches, catching_up, .. } => {
-                return push_messages(&kind, (&messages, &patches), catching_up, out);
+                return push_messages(&kind, &messages, &patches, catching_up, out);
             }
             SessionOutput::Status(update) if !update.watermarks_moved => return,
             SessionOutput::Status(update) => ServerFrame::Status(frames::Status {
@@ -461,7 +460,8 @@ fn push_changes(all: &[Arc<Change>], out: &mut FrameBuffer) {
 /// Encodes messages into frames of bounded size.
 fn push_messages(
     kind: &ConversationKind,
-    (messages, patches): (&[Message], &BTreeMap<Seq, MessagePatch>),
+    messages: &[Message],
+    patches: &BTreeMap<Seq, MessagePatch>,
     catching_up: bool,
     out: &mut FrameBuffer,
 ) {

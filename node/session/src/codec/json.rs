@@ -43,7 +43,12 @@ use crate::send::SubmittedMessage;
 pub(crate) type AckStatuses = BTreeMap<(ConversationId, Seq), Result<DeliveryStatus, Problem>>;
 
 /// Stored messages with their patches and statuses.
-type Page<'a> = (&'a [Message], &'a BTreeMap<Seq, MessagePatch>, &'a DeliveryStatuses);
+#[derive(Clone, Copy)]
+struct Page<'a> {
+    messages: &'a [Message],
+    patches: &'a BTreeMap<Seq, MessagePatch>,
+    statuses: &'a DeliveryStatuses,
+}
 
 #[derive(Default)]
 pub(crate) struct JsonCodec {
@@ -154,13 +159,13 @@ impl JsonCodec {
         }
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
     pub(super) fn encode(&mut self, output: SessionOutput, now: Instant, out: &mut FrameBuffer) {
         self.record_recent(&output);
         match output {
             SessionOutput::Live(delivery) => return self.encode_live(&delivery, out),
             SessionOutput::Messages { kind, messages, patches, statuses, catching_up: true } => {
-                return self.encode_backlog(&kind, (&messages, &patches, &statuses), out);
+                let page = Page { messages: &messages, patches: &patches, statuses: &statuses };
+                return self.encode_backlog(&kind, page, out);
             }
             SessionOutput::Status(updates) => return self.queue_status(updates),
             _ => self.flush_messages(out),
@@ -173,7 +178,8 @@ impl JsonCodec {
                 identity.user.as_str().clone_into(&mut self.user);
             }
             SessionOutput::Messages { kind, messages, patches, statuses, .. } => {
-                self.encode_stored(&kind, (&messages, &patches, &statuses), out);
+                let page = Page { messages: &messages, patches: &patches, statuses: &statuses };
+                self.encode_stored(&kind, page, out);
             }
             SessionOutput::ChangeResult { tag, result, .. } => {
                 self.encode_change_result(tag, result, out)
@@ -301,12 +307,8 @@ impl JsonCodec {
         self.live.get_or_insert_with(|| ItemsFrame::batch(&self.connection_id)).push_encoded(item);
     }
 
-    fn encode_backlog(
-        &mut self,
-        kind: &ConversationKind,
-        (messages, patches, statuses): Page<'_>,
-        out: &mut FrameBuffer,
-    ) {
+    fn encode_backlog(&mut self, kind: &ConversationKind, page: Page<'_>, out: &mut FrameBuffer) {
+        let Page { messages, patches, statuses } = page;
         for message in messages {
             let payload = || MissedFrame::batch(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
@@ -321,12 +323,8 @@ impl JsonCodec {
         }
     }
 
-    fn encode_stored(
-        &self,
-        kind: &ConversationKind,
-        (messages, patches, statuses): Page<'_>,
-        out: &mut FrameBuffer,
-    ) {
+    fn encode_stored(&self, kind: &ConversationKind, page: Page<'_>, out: &mut FrameBuffer) {
+        let Page { messages, patches, statuses } = page;
         let mut payload = ItemsFrame::batch(&self.connection_id);
         for message in messages {
             let patch = patches.get(&message.seq);

@@ -56,7 +56,8 @@ impl Session {
     pub(super) fn confirm(
         &mut self,
         identity: &Identity,
-        (tag, conversation): (u64, ConversationId),
+        tag: u64,
+        conversation: ConversationId,
         seq: Seq,
         read: Option<UnreadableRanges>,
     ) {

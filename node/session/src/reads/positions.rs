@@ -327,7 +327,7 @@ fn position(
     let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {
         _ if is_channel => history::changes_visible_from(&head.kind, &member),
         true => head.last_change.next(),
-        false => first_missing_change(replica, id, (&head, &member), (&cursor, start))?,
+        false => first_missing_change(replica, id, &head, &member, &cursor, start)?,
     };
     // A device starts after its confirmed cursor, after the messages that existed when it signed
     // in, and after the imported ones.
@@ -357,8 +357,10 @@ fn position(
 fn first_missing_change(
     replica: &ShardReader,
     id: ConversationId,
-    (head, member): (&ConversationHead, &Member),
-    (cursor, start): (&Cursor, Seq),
+    head: &ConversationHead,
+    member: &Member,
+    cursor: &Cursor,
+    start: Seq,
 ) -> Result<ChangeNumber, StoreError> {
     let mut next = cursor.changes.next().max(member.joined_change);
     if cursor.changes > ChangeNumber(0) || start == Seq(0) || next > head.last_change {

@@ -102,7 +102,7 @@ impl HookClient {
         let body = serde_json::to_string(call).map_err(|error| error.to_string())?;
         // The id is a hash of the body, so the hook sees the same id when a client retries.
         let id = format!("msg_{}", hex::encode(digest(&SHA256, body.as_bytes())));
-        let request = signed_request((&hook.url, &hook.secret), id, self.clock.now(), body);
+        let request = signed_request(&hook.url, &hook.secret, id, self.clock.now(), body);
         // A task of its own: a sender can keep its session from being polled, and must not be able to
         // cause a timeout that way, which may fail open.
         let sending =

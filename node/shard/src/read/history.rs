@@ -414,7 +414,8 @@ impl HistoryReader {
         &self,
         user: &UserId,
         id: ConversationId,
-        (after, limit): (ChangeNumber, usize),
+        after: ChangeNumber,
+        limit: usize,
         consistency: Consistency,
     ) -> Result<(Vec<Change>, Option<ChangeNumber>), Problem> {
         let read = ReadChanges { user: user.clone(), id, after, limit };

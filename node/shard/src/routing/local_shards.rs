@@ -175,9 +175,15 @@ impl State {
 impl LocalShards {
     /// Creates the set of `node`, which serves no shard yet.
     pub fn new(node: NodeId, tables: Arc<dyn Tables>, owners: SlotOwners) -> Self {
-        let (state, last_barriers) = Default::default();
         let changed = watch::Sender::new(());
-        Self(Arc::new(Shared { node, tables, owners, state, last_barriers, changed }))
+        Self(Arc::new(Shared {
+            node,
+            tables,
+            owners,
+            state: Default::default(),
+            last_barriers: Default::default(),
+            changed,
+        }))
     }
 
     /// Updates which shards are placed on this node.

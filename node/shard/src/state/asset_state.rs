@@ -79,7 +79,8 @@ impl CommandExecutor {
 
     pub(super) fn apply_storage_command(
         &self,
-        (user, asset): (UserId, AssetId),
+        user: UserId,
+        asset: AssetId,
         at: Timestamp,
         command: &StorageCommand,
         pending: &mut PendingBatch,
@@ -107,26 +108,26 @@ impl CommandExecutor {
 
     pub(super) fn apply_usage_report(
         &self,
-        key: (UserId, ConversationId),
+        user: UserId,
+        id: ConversationId,
         at: Timestamp,
         report: UsageReport,
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
         let writes = &mut pending.assets;
-        let mut storage = self.storage_usage(&key.0, writes)?;
+        let mut storage = self.storage_usage(&user, writes)?;
+        let key = (user.clone(), id);
         let before = match writes.reports.get(&key) {
             Some(last) => *last,
-            None => read_row(
-                &*self.tables,
-                &keys::usage_report(&key.0, key.1),
-                row::decode_usage_report,
-            )?
-            .unwrap_or_default(),
+            None => {
+                read_row(&*self.tables, &keys::usage_report(&user, id), row::decode_usage_report)?
+                    .unwrap_or_default()
+            }
         };
         let mut last = before;
         let outcome = chat::apply_usage_report(&mut storage, &mut last, at, report);
         if last != before {
-            writes.usage.insert(key.0.clone(), storage);
+            writes.usage.insert(user, storage);
             writes.reports.insert(key, last);
         }
         Ok(outcome)

@@ -133,7 +133,7 @@ pub struct Audience {
 impl Audience {
     /// Clamps a cursor move of `user` to the seq at which they joined. Receipts for earlier
     /// messages do not depend on this member, so that part of the move is not reported.
-    pub fn clamp_to_join(&self, user: &UserId, (from, to): (Seq, Seq)) -> (Seq, Seq) {
+    pub fn clamp_to_join(&self, user: &UserId, from: Seq, to: Seq) -> (Seq, Seq) {
         let joined_at = self.members.get(user).map_or(Seq(0), |member| member.joined_at);
         (from.max(joined_at), to.max(joined_at))
     }

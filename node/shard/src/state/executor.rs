@@ -169,7 +169,7 @@ impl CommandExecutor {
             }
             proto::Command::Receipts(_) => unreachable!("receipts are applied one by one"),
             proto::Command::Import { id, after, messages } => {
-                self.apply_import((id, after), at, messages, pending)?
+                self.apply_import(id, after, at, messages, pending)?
             }
             proto::Command::User { user, command } => {
                 self.apply_user_command(user, at, &command, pending)?
@@ -178,7 +178,7 @@ impl CommandExecutor {
                 self.apply_asset_command(id, at, &command, pending)?
             }
             proto::Command::Storage { user, asset, command } => {
-                self.apply_storage_command((user, asset), at, &command, pending)?
+                self.apply_storage_command(user, asset, at, &command, pending)?
             }
             proto::Command::KeyBackup { user, command } => {
                 self.apply_key_backup_command(&user, at, &command, pending)?
@@ -187,7 +187,7 @@ impl CommandExecutor {
                 reports::apply(&*self.tables, at, &command, pending)?
             }
             proto::Command::ReportUsage { user, conversation, report } => {
-                self.apply_usage_report((user, conversation), at, report, pending)?
+                self.apply_usage_report(user, conversation, at, report, pending)?
             }
             proto::Command::RaiseGrantEpoch { conversation, to } => {
                 self.apply_raise_grant_epoch(conversation, at, to, pending)?
@@ -211,7 +211,8 @@ impl CommandExecutor {
     /// Applies imported messages until one is not accepted.
     fn apply_import(
         &mut self,
-        (id, after): (ConversationId, Seq),
+        id: ConversationId,
+        after: Seq,
         at: Timestamp,
         messages: Vec<Command>,
         pending: &mut PendingBatch,
@@ -265,8 +266,8 @@ impl CommandExecutor {
         }
         if let Some(state) = &cached.state {
             let existed = members_before.is_some();
-            chat::conversation_events((id, existed), state, &applied, &mut pending.feed.events);
-            pending.record_receipts(id, (members_before.unwrap_or(0), state), &applied);
+            chat::conversation_events(id, existed, state, &applied, &mut pending.feed.events);
+            pending.record_receipts(id, members_before.unwrap_or(0), state, &applied);
             for user in &applied.writes.usage {
                 pending.put_usage(id, user, state.usage.get(user));
             }
@@ -281,7 +282,7 @@ impl CommandExecutor {
         }
         pending.record_conversation(id, &applied.writes, dedup_key);
         if let Some(Conversation { head, .. }) = &cached.state {
-            record_content(tables, pending, (id, head), &applied.writes, &prefetched)?;
+            record_content(tables, pending, id, head, &applied.writes, &prefetched)?;
             if let chat::ConversationKind::Group { group, .. } = &head.kind
                 && (members_before.is_none() || head.deleted && applied.writes.head)
             {
@@ -330,7 +331,7 @@ impl CommandExecutor {
             record_avatar(&id, command, pending);
         }
         if let Some(user) = &cached.state {
-            record_cleanup((&id, user), command, &applied, pending);
+            record_cleanup(&id, user, command, &applied, pending);
             if affects_pushes(user, &applied) {
                 pending.events.push(ShardEvent::PushStateChanged(id.clone()));
             }
@@ -412,12 +413,13 @@ impl CommandExecutor {
 fn record_content(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
-    (id, head): (ConversationId, &chat::ConversationHead),
+    id: ConversationId,
+    head: &chat::ConversationHead,
     writes: &chat::WriteSet,
     prefetched: &chat::PrefetchedRows,
 ) -> Result<(), FatalError> {
     if let Some(message) = &writes.message {
-        threads::record_reply(tables, pending, head, (message, true))?;
+        threads::record_reply(tables, pending, head, message, true)?;
     }
     let mut erased = [].as_slice();
     if let Some(recorded) = &writes.change {
@@ -436,7 +438,7 @@ fn record_content(
     }
     for original in erased {
         pending.erase_content(original);
-        threads::record_reply(tables, pending, head, (&original.message, false))?;
+        threads::record_reply(tables, pending, head, &original.message, false)?;
     }
     Ok(())
 }
@@ -457,7 +459,8 @@ fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatc
 
 /// Writes the rows with which the cleanup worker finds a user and their former conversations.
 fn record_cleanup(
-    (id, user): (&UserId, &User),
+    id: &UserId,
+    user: &User,
     command: &UserCommand,
     applied: &chat::UserApplyResult,
     pending: &mut PendingBatch,

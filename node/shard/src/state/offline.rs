@@ -91,7 +91,8 @@ pub fn delete_rows(
 /// The source changes only as it would when its node starts: an interrupted snapshot installation
 /// is completed or discarded.
 pub fn copy_replica(
-    (tables, journal): (&Arc<dyn Tables>, &Journal),
+    tables: &Arc<dyn Tables>,
+    journal: &Journal,
     target: &Arc<dyn Tables>,
     group: GroupId,
     slots: Range<u16>,
@@ -153,7 +154,8 @@ pub fn apply_log(
 /// may end before a split, and the shard that was split off would wait forever for its missing end.
 pub fn restart_at(
     tables: &dyn Tables,
-    (group, slots): (GroupId, Range<u16>),
+    group: GroupId,
+    slots: Range<u16>,
     state: &AppliedState,
     keeps_feed: bool,
 ) -> Result<(), FatalError> {

@@ -29,6 +29,13 @@ use super::executor::{CachedConversation, CachedUser};
 use super::feed::PendingFeed;
 use super::split::PendingSplit;
 
+/// The place of an item in the outbox of a Raft group.
+#[derive(Clone, Copy)]
+pub(super) struct OutboxPosition {
+    pub(super) group: GroupId,
+    pub(super) number: u64,
+}
+
 /// The effects of the entries applied so far in one batch, not yet written to the tables.
 #[derive(Default)]
 pub(super) struct PendingBatch {
@@ -199,7 +206,8 @@ impl PendingBatch {
     pub(super) fn record_receipts(
         &mut self,
         id: ConversationId,
-        (members_before, state): (usize, &Conversation),
+        members_before: usize,
+        state: &Conversation,
         applied: &ApplyResult,
     ) {
         if state.head.is_channel() {
@@ -405,16 +413,15 @@ impl PendingBatch {
         items.collect()
     }
 
-    /// Moves an item from one group's outbox to another's. `from` and `to` are a group and an item
-    /// number.
+    /// Moves an item from one group's outbox to another's.
     pub(super) fn move_outbox_item(
         &mut self,
-        from: (GroupId, u64),
-        to: (GroupId, u64),
+        from: OutboxPosition,
+        to: OutboxPosition,
         item: Bytes,
     ) {
-        self.encoded.delete(keys::outbox(from.0, from.1));
-        self.encoded.put(keys::outbox(to.0, to.1), item);
+        self.encoded.delete(keys::outbox(from.group, from.number));
+        self.encoded.put(keys::outbox(to.group, to.number), item);
     }
 
     /// Returns the conversations that this batch changed, added to a user's list or removed from

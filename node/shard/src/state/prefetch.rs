@@ -78,7 +78,7 @@ pub(super) fn for_command(
     };
     for_admission(tables, pending, id, command, &mut result.prefetched)?;
     if let Some(state) = &cached.state {
-        for_channel(tables, pending, (id, state), command, &mut result.prefetched)?;
+        for_channel(tables, pending, id, state, command, &mut result.prefetched)?;
     }
     Ok(result)
 }
@@ -208,7 +208,8 @@ fn for_admission(
 fn for_channel(
     tables: &dyn Tables,
     pending: &PendingBatch,
-    (id, state): (ConversationId, &Conversation),
+    id: ConversationId,
+    state: &Conversation,
     command: &Command,
     prefetched: &mut PrefetchedRows,
 ) -> Result<(), FatalError> {

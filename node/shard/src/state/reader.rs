@@ -397,7 +397,8 @@ impl ShardReader {
     /// Returns the first `limit` seqs after `after` in the thread of `root`, without deleted messages.
     pub fn replies(
         &self,
-        (id, root): (ConversationId, Seq),
+        id: ConversationId,
+        root: Seq,
         after: Seq,
         limit: usize,
     ) -> Result<Vec<Seq>, StoreError> {

@@ -15,7 +15,7 @@ use store::tables::{Direction, KeyRange, Tables as _};
 
 use super::applied::{self, FeedBounds, OutboxCounters};
 use super::executor::{CommandExecutor, decode_failure};
-use super::pending_batch::PendingBatch;
+use super::pending_batch::{OutboxPosition, PendingBatch};
 
 /// Outbox items read per scan.
 const OUTBOX_SCAN_ROWS: usize = 1024;
@@ -74,7 +74,11 @@ impl CommandExecutor {
         let mut transfer_item = |number: u64, item: Bytes, pending: &mut PendingBatch| {
             let op = row::decode_outbox_item(&item).map_err(decode_failure)?;
             if slots.contains(&op.conversation().slot()) {
-                pending.move_outbox_item((self.group, number), (to, counters.next), item);
+                pending.move_outbox_item(
+                    OutboxPosition { group: self.group, number },
+                    OutboxPosition { group: to, number: counters.next },
+                    item,
+                );
                 counters.next += 1;
             }
             Ok::<_, FatalError>(())

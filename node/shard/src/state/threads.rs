@@ -15,9 +15,11 @@ pub(super) fn record_reply(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
     head: &ConversationHead,
-    (message, exists): (&Message, bool),
+    message: &Message,
+    exists: bool,
 ) -> Result<(), FatalError> {
-    let (id, Some(root)) = (message.conversation, message.body.thread) else { return Ok(()) };
+    let id = message.conversation;
+    let Some(root) = message.body.thread else { return Ok(()) };
     pending.uncached_rows.insert(keys::reply(id, root, message.seq), exists.then(Bytes::new));
     // An expired message has no patch.
     if root > head.expired {

@@ -58,7 +58,7 @@ impl FakeCluster {
         text: &str,
     ) -> Seq {
         let body = chat::Body { text: text.to_owned(), ..Default::default() };
-        self.send_body(id, from, receiver, (text, body))
+        self.send_body(id, from, receiver, text, body)
     }
 
     /// Sends a handshake that changes the keys of a conversation whose current epoch is `epoch`.
@@ -82,7 +82,7 @@ impl FakeCluster {
             silent: false,
         }));
         let body = chat::Body { encrypted: payload, ..Default::default() };
-        self.send_body(id, from, receiver, (&format!("keys{epoch}"), body))
+        self.send_body(id, from, receiver, &format!("keys{epoch}"), body)
     }
 
     /// Applies a send with any kind of body.
@@ -91,7 +91,8 @@ impl FakeCluster {
         id: ConversationId,
         from: &Identity,
         receiver: Option<UserId>,
-        (name, body): (&str, chat::Body),
+        name: &str,
+        body: chat::Body,
     ) -> Seq {
         let message_id = MessageId::parse(name).expect("tests use short texts");
         let sender = from.user.clone();

@@ -175,7 +175,7 @@ impl CleanupWorker {
             Step::RemoveData { erase } => {
                 if erase {
                     self.erase_messages(user, id, &participation).await?;
-                    erase_reactions(&self.shards, user, (id, None)).await?;
+                    erase_reactions(&self.shards, user, id, None).await?;
                 }
                 let removals = participation.device_removals(user);
                 propose_all(

@@ -77,7 +77,8 @@ async fn read_barrier(shards: &Shards, slot: u16) -> Result<(), Problem> {
 pub async fn erase_reactions(
     shards: &Shards,
     user: &UserId,
-    (id, message): (ConversationId, Option<Seq>),
+    id: ConversationId,
+    message: Option<Seq>,
 ) -> Result<(), Problem> {
     let mut next = Some(ChangeNumber(0));
     while let Some(after) = next {

@@ -124,25 +124,34 @@ impl MetaGroup for TestFeed {
     }
 }
 
+struct PageLimits {
+    limit: usize,
+    bytes_max: usize,
+    wait_ms: u64,
+}
+
 /// Reads one page, waiting up to `wait_ms`, and advances `cursor` through its text form.
 async fn page(
     feed: &EventFeed,
     cursor: &mut FeedCursor,
-    (limit, bytes_max, wait_ms): (usize, usize, u64),
+    limits: PageLimits,
 ) -> Result<Vec<Value>, Problem> {
+    let PageLimits { limit, bytes_max, wait_ms } = limits;
     let query = PageQuery { after: cursor, until: None, types: &BTreeSet::new(), limit, bytes_max };
     let page = feed.next_page(&query, tokio::time::sleep(Duration::from_millis(wait_ms))).await?;
     *cursor = FeedCursor::parse(&page.cursor.to_string())?;
     Ok(serde_json::from_str(&format!("[{}]", page.events)).expect("valid JSON"))
 }
 
-const LARGE: (usize, usize, u64) = (1000, 1 << 20, 0);
+const LARGE: PageLimits = PageLimits { limit: 1000, bytes_max: 1 << 20, wait_ms: 0 };
 
 /// Follows `cursor` to the end in pages of `limit` events.
 async fn read_all(feed: &EventFeed, mut cursor: FeedCursor, limit: usize) -> Vec<Value> {
     let mut all = Vec::new();
     loop {
-        let events = page(feed, &mut cursor, (limit, 1 << 20, 0)).await.expect("a page");
+        let events = page(feed, &mut cursor, PageLimits { limit, bytes_max: 1 << 20, wait_ms: 0 })
+            .await
+            .expect("a page");
         assert!(events.len() <= limit);
         if events.is_empty() {
             return all;
@@ -201,7 +210,10 @@ async fn commands_cause_their_events_once_and_data_reads_as_it_does_now() {
     );
     assert_eq!(field(&events, "/id").into_iter().collect::<BTreeSet<_>>().len(), events.len());
     assert_eq!(read_all(&feed, start.clone(), 1).await, events, "the page size does not matter");
-    let short = page(&feed, &mut start.clone(), (1000, 1, 0)).await.expect("a page");
+    let short =
+        page(&feed, &mut start.clone(), PageLimits { limit: 1000, bytes_max: 1, wait_ms: 0 })
+            .await
+            .expect("a page");
     assert_eq!(short, events[..1], "a page is bounded in bytes, but not empty");
 }
 
@@ -256,7 +268,8 @@ async fn waiting_reader_is_woken_by_the_next_event() {
             node.run_in(GROUP, 1, &commands);
         }
     };
-    let (events, ()) = tokio::join!(page(&feed, &mut cursor, (9, 999, 60_000)), write);
+    let limits = PageLimits { limit: 9, bytes_max: 999, wait_ms: 60_000 };
+    let (events, ()) = tokio::join!(page(&feed, &mut cursor, limits), write);
     assert_eq!(field(&events.expect("a page"), "/type"), ["user.created"]);
 }
 
@@ -274,7 +287,8 @@ async fn waiting_reader_is_woken_by_a_remote_shard_and_by_a_split() {
             }
             node.run_in(GroupId(2), 2, &[send(id)]);
         };
-        let (events, ()) = tokio::join!(page(&feed, &mut cursor, (9, 9999, 60_000)), write);
+        let limits = PageLimits { limit: 9, bytes_max: 9999, wait_ms: 60_000 };
+        let (events, ()) = tokio::join!(page(&feed, &mut cursor, limits), write);
         assert_eq!(field(&events.expect("a page"), "/data/messageId"), [id]);
     }
 }

@@ -212,7 +212,7 @@ impl Delivery<'_> {
         let id = format!("msg_{hash}{id_suffix}");
         let body = format!(r#"{{"events":[{}]}}"#, page.events);
         let request =
-            signed_request((&self.webhook.url, &self.webhook.secret), id, clock.now(), body);
+            signed_request(&self.webhook.url, &self.webhook.secret, id, clock.now(), body);
         let result = http.send(request).await;
         let (reason, retry_after) = match &result {
             Ok(response) if (200..300).contains(&response.status) => {

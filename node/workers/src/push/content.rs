@@ -68,7 +68,7 @@ impl PushContent {
             message.sender_name = account.display_name;
         }
         let count = || async {
-            let total = unread_total(shards, user, (Recency::Monotonic, CountFor::Push)).await;
+            let total = unread_total(shards, user, Recency::Monotonic, CountFor::Push).await;
             total.ok().map(|total| total.messages.count)
         };
         self.badge = badge.get_or_init(count).await.map(|count| count.max(self.unread));

@@ -274,7 +274,7 @@ impl Query for FindPending {
             output.rows += 1;
             if let Some(head) = shard.head(*id)?
                 && let Some((seq, at)) =
-                    self.newest_pending(shard, (*id, &head), marks, &mut output.rows)?
+                    self.newest_pending(shard, *id, &head, marks, &mut output.rows)?
             {
                 match head.is_channel() && !self.wants_posts {
                     true => output.skipped_channels.push(*id),
@@ -295,7 +295,8 @@ impl FindPending {
     fn newest_pending(
         &self,
         replica: &ShardReader,
-        (id, head): (ConversationId, &ConversationHead),
+        id: ConversationId,
+        head: &ConversationHead,
         marks: &[PushMark],
         rows: &mut usize,
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
@@ -383,7 +384,7 @@ impl Query for CheckNotification {
         if self.while_pending.is_some_and(|seq| seq <= after || newest.is_none()) {
             return Ok(None);
         }
-        let unread = history::unread_count(shard, id, (&view, user), CountFor::Push)?.count;
+        let unread = history::unread_count(shard, id, &view, user, CountFor::Push)?.count;
         let mut content = PushContent { unread, ..PushContent::default() };
         if let Some(before) = self.preview_up_to.map(Seq::next)
             && let range =
@@ -457,7 +458,7 @@ mod tests {
         let content = chat::MlsContent::Message(vec![1]);
         let payload = chat::EncryptedPayload { epoch, content, silent: true };
         let body = chat::Body { encrypted: Some(payload.into()), ..Default::default() };
-        assert_eq!(fake.send_body(id, &alice, None, ("reaction", body)), Seq(4));
+        assert_eq!(fake.send_body(id, &alice, None, "reaction", body), Seq(4));
         assert_eq!(pending_items().await, []);
         let unencrypted = ConversationId::direct(&user("carol"), &bob.user);
         let seq = fake.send_direct(&fake.create_user("carol", 3), "bob", "hello");

@@ -14,7 +14,8 @@ use transport::outgoing::{self, Error, Request, Response};
 use super::content::PushContent;
 use super::services::{ApnsClient, FcmClient, PushServices};
 use super::vapid::VapidKeySource;
-use super::{web_push, webhook};
+use super::web_push::{self, SubscriptionKeys};
+use super::webhook;
 
 /// The result of one push attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +95,7 @@ impl PushSender {
             }
             PushTarget::WebPush { endpoint, key, auth } => self.build_web_push_request(
                 endpoint,
-                (key, auth),
+                SubscriptionKeys { ua_public: key, auth_secret: auth },
                 &device_payload(notification, content),
             ),
             PushTarget::Apns { token } => {
@@ -102,14 +103,15 @@ impl PushSender {
                     self.services.apns.as_ref().ok_or("APNs is not configured on this node")?;
                 let mut payload = device_payload(notification, content);
                 payload["aps"] = content.aps();
-                let request = apns.build_request(token, (notification, payload), now);
+                let request = apns.build_request(token, notification, payload, now);
                 request.ok_or_else(|| "cannot sign the APNs token".to_owned())
             }
             PushTarget::Fcm { token } => {
                 let fcm = self.services.fcm.as_ref().ok_or("FCM is not configured on this node")?;
                 let request = fcm.build_request(
                     token,
-                    (notification, device_payload(notification, content)),
+                    notification,
+                    device_payload(notification, content),
                     now,
                 );
                 request.ok_or_else(|| "cannot sign the FCM token".to_owned())
@@ -120,7 +122,7 @@ impl PushSender {
     fn build_web_push_request(
         &self,
         endpoint: &str,
-        keys: (&[u8; 65], &[u8; 16]),
+        keys: SubscriptionKeys<'_>,
         body: &Value,
     ) -> Result<Request, String> {
         let vapid = self.key.current().ok_or("the cluster has no VAPID key yet")?;

@@ -54,7 +54,8 @@ impl ApnsClient {
     pub(super) fn build_request(
         &self,
         token: &str,
-        (notification, payload): (&PushNotification, Value),
+        notification: &PushNotification,
+        payload: Value,
         now: Timestamp,
     ) -> Option<Request> {
         let headers = vec![
@@ -118,7 +119,8 @@ impl FcmClient {
     pub(super) fn build_request(
         &self,
         token: &str,
-        (notification, payload): (&PushNotification, Value),
+        notification: &PushNotification,
+        payload: Value,
         now: Timestamp,
     ) -> Option<Request> {
         // FCM accepts only string values in `data`.

@@ -40,14 +40,23 @@ pub fn is_valid_public_key(ua_public: &[u8; 65]) -> bool {
         .is_ok_and(|private| agree_ephemeral(private, &ua_public, |_| ()).is_ok())
 }
 
+/// The keys of a push subscription, named as in RFC 8291.
+#[derive(Clone, Copy)]
+pub(super) struct SubscriptionKeys<'a> {
+    /// The user agent's public key, an uncompressed P-256 point.
+    pub(super) ua_public: &'a [u8; 65],
+    pub(super) auth_secret: &'a [u8; 16],
+}
+
 /// Builds the request that delivers `plaintext`, encrypted, to the push service at `endpoint`.
 pub(super) fn build_request(
     endpoint: &str,
-    (ua_public, auth_secret): (&[u8; 65], &[u8; 16]),
+    keys: SubscriptionKeys<'_>,
     salt: [u8; 16],
     plaintext: &[u8],
     authorization: String,
 ) -> Option<Request> {
+    let SubscriptionKeys { ua_public, auth_secret } = keys;
     let private = EphemeralPrivateKey::generate(&ECDH_P256, &SystemRandom::new()).ok()?;
     let as_public = private.compute_public_key().ok()?;
     let as_public = as_public.as_ref();

@@ -104,8 +104,14 @@ impl Cluster {
         segment_bytes: u64,
         configure: fn(&mut Config),
     ) -> Self {
-        let (network, nodes, split_groups) = Default::default();
-        let mut cluster = Self { network, nodes, groups, split_groups, segment_bytes, configure };
+        let mut cluster = Self {
+            network: Default::default(),
+            nodes: Default::default(),
+            groups,
+            split_groups: Default::default(),
+            segment_bytes,
+            configure,
+        };
         let start_mode = StartMode::Bootstrap(voters.iter().copied().collect());
         for node in voters {
             cluster.add_node(*node, start_mode.clone());
@@ -209,8 +215,7 @@ impl Cluster {
         let journal =
             Journal::open(Arc::new(node.disk.clone()), config).expect("the journal is intact");
         raft::bootstrap_log(&journal, to, &split_state.applied).expect("the group has no log yet");
-        raft::force_single_voter(&journal, to, id, (1, Vec::new()))
-            .expect("the group has a log now");
+        raft::force_single_voter(&journal, to, id, 1, Vec::new()).expect("the group has a log now");
         journal.close();
     }
 

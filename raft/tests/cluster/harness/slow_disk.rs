@@ -26,8 +26,11 @@ pub(crate) struct FsyncLatency {
 
 impl FsyncLatency {
     pub(crate) fn new() -> Arc<Self> {
-        let (simulated_us, per_fsync_us) = Default::default();
-        Arc::new(Self { started: Instant::now(), simulated_us, per_fsync_us })
+        Arc::new(Self {
+            started: Instant::now(),
+            simulated_us: Default::default(),
+            per_fsync_us: Default::default(),
+        })
     }
 
     /// Sets the latency of all further fsyncs.

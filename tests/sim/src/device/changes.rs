@@ -186,7 +186,7 @@ impl Device {
         };
         ctx.run_log.complete(now, op.handle, kind, value);
         if kind == OpKind::Ok {
-            ctx.run_log.record_acked_change(now, (op.conv, op.seq), op.kind);
+            ctx.run_log.record_acked_change(now, op.conv, op.seq, op.kind);
         }
     }
 

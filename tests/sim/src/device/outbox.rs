@@ -50,6 +50,20 @@ pub(crate) struct SendLane {
     pub(super) keys: Option<KeyState>,
 }
 
+/// The conversation and the sending device of a message, as the history names them.
+#[derive(Clone, Copy)]
+struct SendOrigin {
+    conv: ConversationRef,
+    device_ref: DeviceRef,
+}
+
+/// The place of an unacknowledged message: its lane, and its index in that lane.
+#[derive(Clone, Copy)]
+struct SendPosition {
+    lane: usize,
+    index: usize,
+}
+
 /// A message that is not acknowledged yet.
 #[derive(Debug)]
 pub(super) struct PendingSend {
@@ -81,19 +95,20 @@ enum SendOutcome<'a> {
 impl PendingSend {
     /// Creates a message and records its invocation, before it is first sent.
     fn new(
-        (conv, device_ref): (ConversationRef, DeviceRef),
-        (order, id): (u64, String),
-        (text, body): (String, Body),
+        origin: SendOrigin,
+        order: u64,
+        id: String,
+        text: String,
+        body: Body,
         node: usize,
         ctx: &mut DeviceContext<'_>,
     ) -> Self {
         let now = ctx.now;
         let hash = message_hash(&id, &body);
         ctx.run_log.record_body(&id, &body);
-        let handle =
-            ctx.run_log.invoke(now, node, send_invocation((conv, device_ref), order, hash));
-        let commit_handle = commit_invocation(&body, (conv, device_ref), hash)
-            .map(|op| ctx.run_log.invoke(now, node, op));
+        let handle = ctx.run_log.invoke(now, node, send_invocation(origin, order, hash));
+        let commit_handle =
+            commit_invocation(&body, origin, hash).map(|op| ctx.run_log.invoke(now, node, op));
         let tag = None;
         let attempted = false;
         let outcome_unknown = false;
@@ -115,16 +130,16 @@ impl PendingSend {
     /// new operation.
     fn start_attempt(
         &mut self,
-        refs: (ConversationRef, DeviceRef),
+        origin: SendOrigin,
         tag: u64,
         node: usize,
         now: Time,
         run_log: &mut RunLog,
     ) {
         if std::mem::replace(&mut self.attempted, true) && self.order == 0 {
-            self.complete(refs, SendOutcome::Unknown, now, run_log);
+            self.complete(origin, SendOutcome::Unknown, now, run_log);
             let hash = message_hash(&self.id, &self.body);
-            self.handle = run_log.invoke(now, node, send_invocation(refs, self.order, hash));
+            self.handle = run_log.invoke(now, node, send_invocation(origin, self.order, hash));
         }
         self.tag = Some(tag);
         self.sent_at = now;
@@ -132,11 +147,12 @@ impl PendingSend {
 
     fn complete(
         &self,
-        (conv, device_ref): (ConversationRef, DeviceRef),
+        origin: SendOrigin,
         outcome: SendOutcome<'_>,
         now: Time,
         run_log: &mut RunLog,
     ) {
+        let SendOrigin { conv, device_ref } = origin;
         let order = self.order;
         let hash = message_hash(&self.id, &self.body);
         let (kind, seq, duplicate, code) = match outcome {
@@ -152,7 +168,7 @@ impl PendingSend {
             OpValue::Send { conv, device: device_ref, order, hash, seq, duplicate, error },
         );
         if let (Some(handle), Some(OpValue::KeyCommit { epoch, .. })) =
-            (self.commit_handle, commit_invocation(&self.body, (conv, device_ref), hash))
+            (self.commit_handle, commit_invocation(&self.body, origin, hash))
         {
             let at_seq = (kind == OpKind::Ok).then_some(seq);
             let stale = code == Some("stale_epoch");
@@ -166,20 +182,14 @@ impl PendingSend {
     }
 }
 
-fn send_invocation(
-    (conv, device_ref): (ConversationRef, DeviceRef),
-    order: u64,
-    hash: u64,
-) -> OpValue {
+fn send_invocation(origin: SendOrigin, order: u64, hash: u64) -> OpValue {
+    let SendOrigin { conv, device_ref } = origin;
     OpValue::Send { conv, device: device_ref, order, hash, seq: 0, duplicate: false, error: None }
 }
 
 /// Returns the key commit operation for `body`, if it is a handshake.
-fn commit_invocation(
-    body: &Body,
-    (conv, device_ref): (ConversationRef, DeviceRef),
-    hash: u64,
-) -> Option<OpValue> {
+fn commit_invocation(body: &Body, origin: SendOrigin, hash: u64) -> Option<OpValue> {
+    let SendOrigin { conv, device_ref } = origin;
     let sealed = body.encrypted.as_ref().filter(|sealed| sealed.handshake().is_some())?;
     Some(OpValue::KeyCommit {
         conv,
@@ -214,7 +224,12 @@ impl SendLane {
     /// Completes all unacknowledged messages with an unknown outcome.
     pub(super) fn abandon_all(&mut self, device_ref: DeviceRef, now: Time, run_log: &mut RunLog) {
         for msg in self.unacked.drain(..) {
-            msg.complete((self.conv, device_ref), SendOutcome::Unknown, now, run_log);
+            msg.complete(
+                SendOrigin { conv: self.conv, device_ref },
+                SendOutcome::Unknown,
+                now,
+                run_log,
+            );
         }
     }
 }
@@ -248,9 +263,11 @@ impl Device {
             ctx.run_log.send_counts.insert(id.clone(), order);
         }
         lane.unacked.push_back(PendingSend::new(
-            (lane.conv, device_ref),
-            (order, id),
-            (text, body),
+            SendOrigin { conv: lane.conv, device_ref },
+            order,
+            id,
+            text,
+            body,
             node,
             ctx,
         ));
@@ -278,7 +295,13 @@ impl Device {
                 });
                 let msg = &mut lane.unacked[index];
                 *last_tag += 1;
-                msg.start_attempt((conv, device_ref), *last_tag, node, now, ctx.run_log);
+                msg.start_attempt(
+                    SendOrigin { conv, device_ref },
+                    *last_tag,
+                    node,
+                    now,
+                    ctx.run_log,
+                );
                 let to = match &lane.to {
                     Recipient::User(user) => frames::send::To::Receiver(user.as_str().to_owned()),
                     Recipient::Group(group) => frames::send::To::Group(group.clone()),
@@ -300,7 +323,8 @@ impl Device {
 
     pub(super) fn on_sent(&mut self, sent: frames::Sent, ctx: &mut DeviceContext<'_>) {
         let found = self.lanes.iter().enumerate().find_map(|(lane, candidate)| {
-            Some((lane, candidate.unacked.iter().position(|msg| msg.tag == Some(sent.tag))?))
+            let index = candidate.unacked.iter().position(|msg| msg.tag == Some(sent.tag))?;
+            Some(SendPosition { lane, index })
         });
         let Some(position) = found else { return };
         match sent.result {
@@ -314,14 +338,15 @@ impl Device {
 
     fn on_stored(
         &mut self,
-        (lane, index): (usize, usize),
+        position: SendPosition,
         stored: &frames::Stored,
         ctx: &mut DeviceContext<'_>,
     ) {
+        let SendPosition { lane, index } = position;
         let lane = &mut self.lanes[lane];
         let msg = lane.unacked.remove(index).expect("the index is in range");
         msg.complete(
-            (lane.conv, self.device_ref),
+            SendOrigin { conv: lane.conv, device_ref: self.device_ref },
             SendOutcome::Stored(stored),
             ctx.now,
             ctx.run_log,
@@ -340,10 +365,11 @@ impl Device {
 
     fn on_refused(
         &mut self,
-        (lane_index, index): (usize, usize),
+        position: SendPosition,
         problem: &frames::Problem,
         ctx: &mut DeviceContext<'_>,
     ) {
+        let SendPosition { lane: lane_index, index } = position;
         let now = ctx.now;
         let device_ref = self.device_ref;
         let lane = &mut self.lanes[lane_index];
@@ -359,7 +385,7 @@ impl Device {
             return;
         }
         if lane.keys.is_some() && is_key_refusal(&problem.code) {
-            self.resend_with_new_keys((lane_index, index), problem, ctx);
+            self.resend_with_new_keys(position, problem, ctx);
             return;
         }
         let may_abandon = is_last && !msg.outcome_unknown && msg.commit_handle.is_none();
@@ -387,7 +413,7 @@ impl Device {
         // Group lanes have a window of 1, so the messages behind this one were never sent.
         for msg in lane.unacked.drain(index..) {
             msg.complete(
-                (lane.conv, device_ref),
+                SendOrigin { conv: lane.conv, device_ref },
                 SendOutcome::Refused(&problem.code),
                 now,
                 ctx.run_log,
@@ -398,18 +424,19 @@ impl Device {
     /// Replaces a message that was refused because of its keys, keeping its order number.
     fn resend_with_new_keys(
         &mut self,
-        (lane, index): (usize, usize),
+        position: SendPosition,
         problem: &frames::Problem,
         ctx: &mut DeviceContext<'_>,
     ) {
+        let SendPosition { lane, index } = position;
         let node = self.node();
         let now = ctx.now;
         let lane = &mut self.lanes[lane];
-        let refs = (lane.conv, self.device_ref);
+        let origin = SendOrigin { conv: lane.conv, device_ref: self.device_ref };
         let keys = lane.keys.as_mut().expect("only encrypted lanes get key refusals");
         keys.update_from_refusal(problem);
         let old = lane.unacked.remove(index).expect("the index is in range");
-        old.complete(refs, SendOutcome::Refused(&problem.code), now, ctx.run_log);
+        old.complete(origin, SendOutcome::Refused(&problem.code), now, ctx.run_log);
         let PendingSend { order, id, text, commit_handle: commit, .. } = old;
         if commit.is_some() {
             let is_last = index == lane.unacked.len();
@@ -420,23 +447,25 @@ impl Device {
             }
             let id = next_message_id(self.index, &mut self.message_counter);
             let body = keys.key_commit(&text);
-            lane.unacked
-                .insert(index, PendingSend::new(refs, (order, id), (text, body), node, ctx));
+            lane.unacked.insert(index, PendingSend::new(origin, order, id, text, body, node, ctx));
         } else if problem.code == "rekey_due" {
             // Commit new keys first. This happens only in groups, where no later message is in
             // flight.
-            let commit = (text.clone(), keys.key_commit(&text));
-            let message = (text.clone(), keys.encrypt_for_next_epoch(&text));
+            let commit = keys.key_commit(&text);
+            let message = keys.encrypt_for_next_epoch(&text);
             let commit_id = next_message_id(self.index, &mut self.message_counter);
-            lane.unacked
-                .insert(index, PendingSend::new(refs, (order, commit_id), commit, node, ctx));
-            lane.unacked
-                .insert(index + 1, PendingSend::new(refs, (order + 1, id), message, node, ctx));
+            lane.unacked.insert(
+                index,
+                PendingSend::new(origin, order, commit_id, text.clone(), commit, node, ctx),
+            );
+            lane.unacked.insert(
+                index + 1,
+                PendingSend::new(origin, order + 1, id, text, message, node, ctx),
+            );
             lane.next_order = order + 2;
         } else {
             let body = keys.encrypt(&text, keys.epoch());
-            lane.unacked
-                .insert(index, PendingSend::new(refs, (order, id), (text, body), node, ctx));
+            lane.unacked.insert(index, PendingSend::new(origin, order, id, text, body, node, ctx));
         }
     }
 }

@@ -73,12 +73,7 @@ impl NodeProcess {
                 let (frame_tx, frames) = mpsc::unbounded_channel();
                 self.connections.insert(conn, frame_tx);
                 self.runtime.spawn(front.serve(node_end));
-                self.runtime.spawn(relay_frames(
-                    network_end,
-                    frames,
-                    network,
-                    (node, device, conn),
-                ));
+                self.runtime.spawn(relay_frames(network_end, frames, network, node, device, conn));
             }
             ClientRequest::Rest { device, request_id, method, path, token, body } => {
                 let response = front.request((method, &path), &token, body);
@@ -100,7 +95,9 @@ async fn relay_frames(
     network_end: FramedConnection,
     mut frames: mpsc::UnboundedReceiver<Bytes>,
     network: SimNetwork,
-    (node, device, conn): (usize, usize, u64),
+    node: usize,
+    device: usize,
+    conn: u64,
 ) {
     let FramedConnection { mut reader, mut writer, .. } = network_end;
     let outbound = async {

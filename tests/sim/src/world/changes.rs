@@ -19,17 +19,21 @@ pub(super) struct FinalChanges {
 
 impl FinalChanges {
     pub(super) fn new(
-        location: (ConversationRef, u8),
+        conv: ConversationRef,
+        replica: u8,
         changes: &[Change],
         patches: BTreeMap<Seq, MessagePatch>,
     ) -> Self {
-        let mut this =
-            Self { location, altered: BTreeSet::new(), patches, observations: Vec::new() };
+        let mut this = Self {
+            location: (conv, replica),
+            altered: BTreeSet::new(),
+            patches,
+            observations: Vec::new(),
+        };
         for change in changes {
             let Some((seq, kind, hash)) = summarize_change(&change.by, &change.kind) else {
                 continue;
             };
-            let (conv, replica) = location;
             let number = change.number.0;
             this.observations.push(OpValue::FinalChange { conv, replica, number, seq, kind, hash });
             if kind != checkers::ChangeKind::Reacted {

@@ -91,14 +91,14 @@ impl World {
                 removed_after,
             });
         }
-        let owner = (participants[0].probe, 0);
+        let owner = participants[0].probe;
         let members: Vec<String> = BEHAVIORS[1..].iter().copied().map(user_name).collect();
         let body =
             json!({"groupId": CHANNEL, "name": CHANNEL, "kind": "channel", "members": members});
-        self.request_until_done(owner, ("POST", "/v1/groups"), &body.to_string())?;
+        self.request_until_done(owner, 0, "POST", "/v1/groups", &body.to_string())?;
         let path = member_path(Behavior::Admin);
         let body = json!({"role": "admin"});
-        self.request_until_done(owner, ("PUT", path.as_str()), &body.to_string())?;
+        self.request_until_done(owner, 0, "PUT", path.as_str(), &body.to_string())?;
         self.channel = Some(ChannelWorkload {
             rng: SeededRng::new(self.settings.seed, "channel"),
             participants,

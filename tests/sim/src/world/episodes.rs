@@ -213,18 +213,23 @@ impl World {
         let name = self.find_name("g", shard, |name| vec![id_of(name).slot()])?;
         let member = self.probes[fixture.receiver].user.as_str().to_owned();
         let body = json!({"groupId": name, "name": name, "members": [member]}).to_string();
-        self.request_until_done((fixture.sender, fixture.leader), ("POST", "/v1/groups"), &body)?;
+        self.request_until_done(fixture.sender, fixture.leader, "POST", "/v1/groups", &body)?;
         let member_path = format!("/v1/groups/{name}/members/{member}");
         Ok(Group { id: id_of(&name), to: To::Group(name), member_path })
     }
 
     fn remove_receiver(&mut self, fixture: &Fixture, group: &Group) -> Outcome {
-        let request = ("DELETE", group.member_path.as_str());
-        self.request_until_done((fixture.sender, fixture.leader), request, "")
+        self.request_until_done(
+            fixture.sender,
+            fixture.leader,
+            "DELETE",
+            group.member_path.as_str(),
+            "",
+        )
     }
 
     fn sign_out(&mut self, fixture: &Fixture, probe: usize) -> Outcome {
-        self.request_until_done((probe, fixture.leader), ("DELETE", "/v1/sessions/current"), "")
+        self.request_until_done(probe, fixture.leader, "DELETE", "/v1/sessions/current", "")
     }
 
     /// Sends the receiver a direct message, and returns its seq.

@@ -55,7 +55,7 @@ impl World {
         let changes = view.changes(id, CHANGES_MAX).unwrap_or_default();
         let mut epoch_checker = EpochChecker::new(&changes);
         let patches = view.patches(id).unwrap_or_default();
-        let mut final_changes = FinalChanges::new((conv, replica), &changes, patches);
+        let mut final_changes = FinalChanges::new(conv, replica, &changes, patches);
         loop {
             match view.messages(id, after, PAGE_MESSAGES) {
                 Ok(messages) => {

@@ -27,7 +27,6 @@ impl World {
         }
     }
 
-    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
     pub(super) fn apply_fault(&mut self, fault: &Fault, until: Time) -> bool {
         let nodes = self.servers.len();
         match fault {

@@ -108,8 +108,10 @@ impl World {
     /// Sends a REST request until it succeeds, or conflicts with an earlier attempt.
     pub(super) fn request_until_done(
         &mut self,
-        (probe, node): (usize, usize),
-        (method, path): (&'static str, &str),
+        probe: usize,
+        node: usize,
+        method: &'static str,
+        path: &str,
         body: &str,
     ) -> Outcome {
         for attempt in 0..ATTEMPTS_MAX {

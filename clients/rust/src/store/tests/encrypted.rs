@@ -263,8 +263,13 @@ fn unreadable_ranges_cover_undecrypted_and_unfetched_messages_of_others() {
         ];
         commit_durably(store, &records);
         let mut ranges = |first: u64, last: u64| -> Vec<(u64, u64)> {
-            let range = (Seq(first), Seq(last));
-            let found = timeline::unreadable(store, direct_with("ben"), &user("anna"), range);
+            let found = timeline::unreadable(
+                store,
+                direct_with("ben"),
+                &user("anna"),
+                Seq(first),
+                Seq(last),
+            );
             found.expect("read succeeds").iter().map(|(first, last)| (first.0, last.0)).collect()
         };
         assert_eq!(ranges(1, 10), [(3, 5), (8, 8), (10, 10)]);

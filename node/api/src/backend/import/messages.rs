@@ -65,7 +65,7 @@ pub(super) async fn store(
     let mut counts = ImportCounts::default();
     let mut batches = Vec::new();
     for (lines, plan) in conversations.into_iter().zip(plans) {
-        batches.extend(ConversationBatch::new(state, lines, plan, (end, &mut counts)));
+        batches.extend(ConversationBatch::new(state, lines, plan, end, &mut counts));
     }
     store_batches(state, batches).await?;
     refusal.map_or(Ok(counts), |(number, problem)| Err(bad_line(number, problem)))
@@ -148,7 +148,8 @@ impl ConversationBatch {
         state: &ApiState,
         lines: Vec<CheckedLine>,
         Plan { after, steps, mut outsiders, .. }: Plan,
-        (end, counts): (u64, &mut ImportCounts),
+        end: u64,
+        counts: &mut ImportCounts,
     ) -> Option<Self> {
         let first = &lines.first()?.line;
         let id = first.conversation;

@@ -64,7 +64,8 @@ pub struct UnreadTotal {
 pub async fn unread_total(
     shards: &Shards,
     user: &UserId,
-    (recency, purpose): (Recency, CountFor),
+    recency: Recency,
+    purpose: CountFor,
 ) -> Result<UnreadTotal, Problem> {
     let list = shards.query_with(recency, ReadUserList { user: user.clone() }).await?;
     let ids: Vec<_> = list.entries.iter().filter(|entry| !entry.muted).map(|it| it.id).collect();
@@ -99,7 +100,7 @@ impl KeyRead for CountUnread {
 
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Unread, StoreError> {
         let Some(view) = replica.view(*id, &[&self.user])? else { return Ok(Unread::default()) };
-        history::unread_count(replica, *id, (&view, &self.user), self.purpose)
+        history::unread_count(replica, *id, &view, &self.user, self.purpose)
     }
 }
 
@@ -342,7 +343,7 @@ impl ConversationSummary {
         let before = Some(view.head.last_seq.next());
         let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
         let last = replica.messages(id, span)?.pop();
-        let unread = history::unread_count(replica, id, (&view, user), CountFor::Request)?;
+        let unread = history::unread_count(replica, id, &view, user, CountFor::Request)?;
         let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         let custom = if is_group { replica.group_custom(id)? } else { None };
         let last_message = last.map(|last| LastMessage::read(replica, &view, last)).transpose()?;

@@ -233,7 +233,7 @@ async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
     let id = ConversationId::direct(&alice.user, &bob.user);
     let unread = || {
         let view = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
-        let unread = unread_count(&fake, id, (&view, &bob.user), CountFor::Request);
+        let unread = unread_count(&fake, id, &view, &bob.user, CountFor::Request);
         unread.map(|it| (it.count, it.is_capped)).expect("memory")
     };
     let send = |from: &Identity, to: &str, numbers: std::ops::Range<u32>| {
@@ -281,7 +281,7 @@ async fn pages_of_large_edits_end_at_the_size_limit_with_a_cursor() {
         };
         fake.apply(id, &chat::Command::Change(change));
     }
-    let changes = history.changes(&alice.user, id, (ChangeNumber(0), 90), Consistency::Local).await;
+    let changes = history.changes(&alice.user, id, ChangeNumber(0), 90, Consistency::Local).await;
     let (changes, next) = changes.expect("alice is a member");
     assert!(changes.iter().map(|change| change.number.0).eq(1..=7));
     assert_eq!(next, Some(ChangeNumber(7)));
@@ -301,9 +301,7 @@ async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let conversation = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
     fake.send_direct(&bob, "alice", "meanwhile");
     assert_eq!(
-        unread_count(&fake, id, (&conversation, &bob.user), CountFor::Request)
-            .expect("memory")
-            .count,
+        unread_count(&fake, id, &conversation, &bob.user, CountFor::Request).expect("memory").count,
         3
     );
 }

@@ -43,7 +43,8 @@ pub enum CountFor {
 pub fn unread_count(
     replica: &ShardReader,
     id: ConversationId,
-    (view, user): (&ConversationView, &UserId),
+    view: &ConversationView,
+    user: &UserId,
     purpose: CountFor,
 ) -> Result<Unread, StoreError> {
     let Some(news_after) = view.news_after(user) else { return Ok(Unread::default()) };
@@ -51,8 +52,10 @@ pub fn unread_count(
         CountFor::Request => 32 * SCAN_BYTES_MAX,
         CountFor::Push => SCAN_BYTES_MAX,
     };
-    let seqs = (news_after.max(view.user_progress(user).read), view.head.last_seq);
-    count(replica, id, seqs, (UNREAD_MAX, bytes_max), |message| message.notifies(user))
+    let after = news_after.max(view.user_progress(user).read);
+    count(replica, id, after, view.head.last_seq, UNREAD_MAX, bytes_max, |message| {
+        message.notifies(user)
+    })
 }
 
 /// Returns the seq up to which some device of `user` has received the conversation, or its last seq
@@ -70,8 +73,7 @@ pub(crate) fn delivered_up_to(
     let visible_from = view.visible_from(user).filter(|_| !view.head.is_channel());
     let Some(visible_from) = visible_from else { return Ok(last) };
     let delivered = view.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
-    let others =
-        count(replica, id, (delivered, last), (0, SCAN_BYTES_MAX), |it| it.sender != *user)?;
+    let others = count(replica, id, delivered, last, 0, SCAN_BYTES_MAX, |it| it.sender != *user)?;
     Ok(if others.is_capped { delivered } else { last })
 }
 
@@ -79,8 +81,10 @@ pub(crate) fn delivered_up_to(
 fn count(
     replica: &ShardReader,
     id: ConversationId,
-    (after, last): (Seq, Seq),
-    (count_max, bytes_max): (u64, usize),
+    after: Seq,
+    last: Seq,
+    count_max: u64,
+    bytes_max: usize,
     counts: impl Fn(&Message) -> bool,
 ) -> Result<Unread, StoreError> {
     let mut count = 0;

@@ -47,8 +47,9 @@ impl Submission {
     fn try_submit(&self, waker: &Waker) -> Option<Attempt> {
         let GroupClient { node, peers, .. } = &self.client;
         let view = self.client.view();
-        let (group, leader, term) = view.leader();
-        if !self.ticket.try_start((group, leader, term), waker) {
+        let target = view.leader();
+        let LeaderTerm { group, leader, term } = target;
+        if !self.ticket.try_start(target, waker) {
             return None;
         }
         let command = self.command.clone();
@@ -66,7 +67,7 @@ impl Submission {
             Some(budget) => apply_cost::charge(Arc::clone(budget), future),
             None => future,
         };
-        Some(((group, leader, term), future))
+        Some((target, future))
     }
 
     /// Waits for the outcome. Resubmits the command only if it was certainly not proposed.
@@ -87,7 +88,7 @@ impl Submission {
                 self.client.report_failure(target, error);
             }
             let failed = |error| {
-                self.client.peers.log_failure("write", target.0, target.1);
+                self.client.peers.log_failure("write", target.group, target.leader);
                 error
             };
             let hint = match result {
@@ -107,7 +108,7 @@ impl Submission {
                 }
                 Err(ProposeError::Unknown) => return Err(failed(RouteError::Unknown)),
                 // Another node's replica has stopped, so its group is about to get a new leader.
-                Err(ProposeError::Stopped) if target.1 != Some(self.client.node) => None,
+                Err(ProposeError::Stopped) if target.leader != Some(self.client.node) => None,
                 Err(ProposeError::Stopped) => return Err(RouteError::Stopped),
             };
             self.ticket.requeue();
@@ -146,7 +147,7 @@ impl LeaderView<'_> {
         match self {
             Self::Replica(replica) => {
                 let (leader, term) = replica.leader();
-                (replica.id(), leader, term)
+                LeaderTerm { group: replica.id(), leader, term }
             }
             Self::Cache(group, leaders) => leaders.leader(*group),
         }
@@ -262,7 +263,7 @@ impl GroupClient {
         let is_reachable = |leader: NodeId| leader == self.node || self.peers.is_alive(leader.0);
         while Instant::now() < deadline {
             let view = self.view();
-            if view.leader().1.is_some_and(is_reachable) {
+            if view.leader().leader.is_some_and(is_reachable) {
                 return true;
             }
             if !self.is_quorum_reachable() {

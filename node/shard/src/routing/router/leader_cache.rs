@@ -75,11 +75,12 @@ impl LeaderCache {
     pub(super) fn leader(&self, group: GroupId) -> LeaderTerm {
         let entry = self.0.entries.lock().get(&group).copied().unwrap_or_default();
         let is_usable = |node: &NodeId| *node != self.0.node && self.0.peers.is_alive(node.0);
-        (group, entry.leader.filter(is_usable), entry.term)
+        LeaderTerm { group, leader: entry.leader.filter(is_usable), term: entry.term }
     }
 
     /// Forgets a leader that has failed a command, unless a newer one is known.
-    pub(super) fn forget(&self, (group, leader, term): LeaderTerm) {
+    pub(super) fn forget(&self, failed: LeaderTerm) {
+        let LeaderTerm { group, leader, term } = failed;
         if let Some(entry) = self.0.entries.lock().get_mut(&group)
             && (entry.leader, entry.term) == (leader, term)
         {

@@ -22,7 +22,12 @@ use raft::{GroupId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 /// A group with its leader and term, as known on this node.
-pub(super) type LeaderTerm = (GroupId, Option<NodeId>, u64);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LeaderTerm {
+    pub(super) group: GroupId,
+    pub(super) leader: Option<NodeId>,
+    pub(super) term: u64,
+}
 
 /// The uncompleted commands of one slot, by sequence number.
 #[derive(Default)]
@@ -93,7 +98,7 @@ impl OrderTicket {
             return true;
         }
         let mut state = self.order.0.lock();
-        let is_confirmed = state.confirmed_leaders.get(&leader.0) == Some(&leader);
+        let is_confirmed = state.confirmed_leaders.get(&leader.group) == Some(&leader);
         let queue = state.queues.entry(self.slot).or_default();
         queue.switch_leader(leader);
         let is_first = queue.waiting.keys().next() == Some(&self.number);
@@ -128,7 +133,7 @@ impl Drop for OrderTicket {
         let OrderState { queues, confirmed_leaders } = &mut *state;
         let Some(queue) = queues.get_mut(&self.slot) else { return };
         if queue.in_flight.remove(&self.number)
-            && let Some(leader @ (group, Some(_), _)) = queue.leader
+            && let Some(leader @ LeaderTerm { group, leader: Some(_), .. }) = queue.leader
         {
             // A node that completed the command without rejecting it is the leader.
             confirmed_leaders.insert(group, leader);
@@ -159,9 +164,11 @@ mod tests {
 
     use super::*;
 
-    const OLD_LEADER: LeaderTerm = (GroupId(1), Some(NodeId(1)), 1);
-    const NEW_LEADER: LeaderTerm = (GroupId(1), Some(NodeId(2)), 2);
-    const UNKNOWN_LEADER: LeaderTerm = (GroupId(1), None, 0);
+    const OLD_LEADER: LeaderTerm =
+        LeaderTerm { group: GroupId(1), leader: Some(NodeId(1)), term: 1 };
+    const NEW_LEADER: LeaderTerm =
+        LeaderTerm { group: GroupId(1), leader: Some(NodeId(2)), term: 2 };
+    const UNKNOWN_LEADER: LeaderTerm = LeaderTerm { group: GroupId(1), leader: None, term: 0 };
 
     fn try_start(ticket: &OrderTicket, leader: LeaderTerm) -> bool {
         ticket.try_start(leader, Waker::noop())

@@ -40,9 +40,15 @@ struct Inner {
 impl Default for SlotOwners {
     fn default() -> Self {
         let highest = (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
-        let (local, voters, splits, serving) = Default::default();
         let version = watch::Sender::new(0);
-        Self(Arc::new(Inner { highest, local, voters, splits, serving, version }))
+        Self(Arc::new(Inner {
+            highest,
+            local: Default::default(),
+            voters: Default::default(),
+            splits: Default::default(),
+            serving: Default::default(),
+            version,
+        }))
     }
 }
 

@@ -274,7 +274,7 @@ fn published_messages_are_already_readable() {
     assert!(read_back.1.load(Ordering::Relaxed) > 50);
 }
 
-fn confirm_in_team(member: &str, device: u64, seq: u64, (read, hidden): (bool, bool)) -> Command {
+fn confirm_in_team(member: &str, device: u64, seq: u64, read: bool, hidden: bool) -> Command {
     let user = user(member);
     let device = DeviceId(device);
     let seq = Seq(seq);
@@ -295,7 +295,7 @@ fn confirmed_group(others: u64) -> (TestShard, Arc<CountingTables>) {
     let names: Vec<String> = (0..others).map(|number| format!("m{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     shard.run(&[create_group("team", "alice", &names), send_in_team("alice", 1, "first")]);
-    let confirm = |(device, name): (u64, &&str)| confirm_in_team(name, device, 1, (false, false));
+    let confirm = |(device, name): (u64, &&str)| confirm_in_team(name, device, 1, false, false);
     shard.run(&(2..).zip(&names).map(confirm).collect::<Vec<_>>());
     tables.take_rows_read();
     (shard, tables)
@@ -334,7 +334,7 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         let (mut shard, tables) = busy_group(others);
         let reader = shard.reader();
         let alice = user("alice");
-        shard.run(&[confirm_in_team("alice", 1, 1000, (true, false))]);
+        shard.run(&[confirm_in_team("alice", 1, 1000, true, false)]);
         let backend = DeviceId::backend(&alice).0;
         let later = |number| send_in_team("m0", 2, &format!("b{number}"));
         shard.run(&(0..1000).map(later).collect::<Vec<_>>());
@@ -342,7 +342,7 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         let view = reader.view(team(), &[&alice]).expect("no error").expect("it exists");
         tables.take_rows_read();
         let unread =
-            history::unread_count(&reader, team(), (&view, &alice), history::CountFor::Request);
+            history::unread_count(&reader, team(), &view, &alice, history::CountFor::Request);
         assert_eq!(unread.expect("no error"), history::Unread { count: 1000, is_capped: true });
         tables.take_rows_read()
     });
@@ -380,7 +380,7 @@ fn only_confirmations_in_large_groups_write_receipt_rows() {
         let (mut shard, tables) = confirmed_group(others);
         shard.run(&[send_in_team("alice", 1, "second")]);
         assert_eq!(tables.take_counts().2.len(), 6, "a message among {others} others");
-        shard.run(&[confirm_in_team("m0", 2, 2, (true, false))]);
+        shard.run(&[confirm_in_team("m0", 2, 2, true, false)]);
         assert_eq!(tables.take_counts().2.len(), rows, "a confirmation among {others} others");
     }
 }
@@ -406,7 +406,7 @@ fn stored_receipts_match_the_whole_conversation_in_any_batching() {
                 2 => send_in_team(name, device, &format!("s{step}")),
                 kind => {
                     let seq = random.below(1 + step / 8);
-                    confirm_in_team(name, device, seq, (kind > 4, kind == 7))
+                    confirm_in_team(name, device, seq, kind > 4, kind == 7)
                 }
             };
             entry(1000, &[command])
@@ -476,7 +476,7 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
     let commands = [
         send_in_team("alice", 1, "m2"),
         send_in_team("alice", 1, "m3"),
-        confirm_in_team("bob", 2, 3, (true, false)),
+        confirm_in_team("bob", 2, 3, true, false),
         react,
         add_member("alice", "carol"),
         remove_member("bob", "bob"),

@@ -90,9 +90,14 @@ impl World {
         for number in 0..addresses.len().max(CLIENTS_MIN) {
             let node = number % addresses.len();
             let probe = self.add_probe(&format!("sdk{number}"), node)?;
-            let nodes = (addresses.clone(), node);
             let network = self.network.clone();
-            self.sdk_clients.push(SdkClient::new(number, &self.probes[probe], nodes, network));
+            self.sdk_clients.push(SdkClient::new(
+                number,
+                &self.probes[probe],
+                addresses.clone(),
+                node,
+                network,
+            ));
         }
         self.chat_for(2 * SECOND);
         Ok(())
