@@ -1,5 +1,5 @@
-//! Who makes a request. [`Credential::verify`] authenticates it before its body is read, and the
-//! extractors [`Caller`] and [`Backend`] decide whether that credential opens a route.
+//! Who makes a request. `Credential::verify` authenticates it before its body is read, and the
+//! extractors `Caller` and [`Backend`] decide whether that credential opens a route.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -35,7 +35,7 @@ pub(crate) enum Credential {
     ApiKey {
         token: String,
         key: ApiKey,
-        /// The user of `Synod-User`, once [`Caller`] has accepted that header.
+        /// The user of `Synod-User`, once `Caller` has accepted that header.
         acts_as: OnceLock<Identity>,
     },
     Operator {

@@ -59,7 +59,7 @@ pub(crate) struct RequestThrottle {
     is_account_admitted: AtomicBool,
 }
 
-/// Middleware for every endpoint. It adds the extensions [`Authentication`], [`Payer`] and
+/// Middleware for every endpoint. It adds the extensions `Authentication`, [`Payer`] and
 /// `Arc<RequestThrottle>`.
 pub async fn limit_request(
     State((state, class, metrics)): State<(Arc<ApiState>, RequestClass, Arc<EndpointMetrics>)>,

@@ -3,7 +3,7 @@
 //! operation costs is charged by [`runtime::cost`].
 //!
 //! The limits are deliberately generous: they stop a runaway client, not a busy one. A client within
-//! them is refused only by [`admission`], while the node is short of capacity. All limits use
+//! them is refused only by `admission`, while the node is short of capacity. All limits use
 //! monotonic time, so wall clock jumps have no effect. Each node counts independently, and a restart
 //! resets the counts.
 

@@ -8,7 +8,7 @@
 //! starts a new history epoch.
 //!
 //! This needs a survivor that has every shard. Otherwise `backup::merge` combines several survivors
-//! and a backup, with the copies that [`plan`] chooses.
+//! and a backup, with the copies that `plan` chooses.
 
 mod plan;
 

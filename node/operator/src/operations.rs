@@ -96,7 +96,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn shards(&self) -> Vec<ShardStatus>;
     /// Returns the shards that are not among the expected groups.
     fn remote_shards(&self) -> Vec<RemoteShardStatus>;
-    /// Returns the flag that [`has_caught_up`] sets.
+    /// Returns the flag that `has_caught_up` sets.
     fn caught_up_flag(&self) -> &AtomicBool;
     /// Returns how many shards have a single voter although they should have more, and the command
     /// that the operator should run next.

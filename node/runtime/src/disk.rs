@@ -307,7 +307,7 @@ pub fn are_tables_suspect(data: &Path) -> bool {
 /// Waits until the tables in `data` are suspect and a restart would repair them. That requires that
 /// no tables are quarantined yet and that the cluster can spare this node (`is_dispensable`);
 /// otherwise it is better to keep serving the readable rows. If the tables `were_suspect` at
-/// startup, waits at least [`REVERIFY_DELAY`].
+/// startup, waits at least `REVERIFY_DELAY`.
 pub async fn wait_for_repairable_damage(
     data: &Path,
     were_suspect: bool,

@@ -143,7 +143,7 @@ impl AccountLocks {
     }
 }
 
-/// Yields to other tasks every [`ITERATIONS_PER_YIELD`] iterations. Call it in a scan with the
+/// Yields to other tasks every `ITERATIONS_PER_YIELD` iterations. Call it in a scan with the
 /// iteration number.
 pub async fn yield_periodically(iteration: usize) {
     if iteration % ITERATIONS_PER_YIELD == ITERATIONS_PER_YIELD - 1 {

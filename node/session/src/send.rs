@@ -73,7 +73,7 @@ impl SendPipeline {
     /// connection.
     ///
     /// # Errors
-    /// As for [`Self::check`] and [`Self::approve`].
+    /// As for `Self::check` and `Self::approve`.
     pub async fn prepare(&self, proposal: &mut Proposal) -> Result<(), Problem> {
         self.run_checks(proposal, false).await?;
         if self.needs_approval(proposal) {
@@ -173,7 +173,7 @@ impl SendPipeline {
         self.hook.call(&caller.user, &call).await
     }
 
-    /// Returns whether [`Self::approve`] must run before the proposal is submitted.
+    /// Returns whether `Self::approve` must run before the proposal is submitted.
     pub(crate) fn needs_approval(&self, proposal: &Proposal) -> bool {
         required_assets(proposal).is_none_or(|assets| !assets.is_empty())
             || (hook::author(proposal).is_some() && self.hook.is_set())

@@ -12,17 +12,17 @@
 //! delivery: only a cursor's foreground position is read here.
 //!
 //! The leader reads conversations with queries. It learns of new messages from the events of its
-//! own replicas ([`hints`]) and by polling the other shards ([`remote_messages`]).
+//! own replicas (`hints`) and by polling the other shards (`remote_messages`).
 //!
 //! A channel has no cursors, so its read marker takes their place, and a member who is online when
-//! they are checked is not checked again. Only the jobs that [`channels`] schedules notify of posts.
+//! they are checked is not checked again. Only the jobs that `channels` schedules notify of posts.
 //! They have their own limit, so a large channel does not delay other notifications.
 //!
 //! A user is checked when an event concerns them or a timer of theirs is due, and never
 //! periodically. See [`work_queue`](shard::work_queue) for restarts, leader changes and the
 //! bound on memory. Notifications carry message content only with the setting `push_content`, and
 //! pushing never delays a message. A device's address has one registration among all users
-//! ([`addresses`]).
+//! (`addresses`).
 
 use shard::read::query::QueryServer;
 

@@ -315,7 +315,7 @@ impl ApiState {
     }
 
     /// Issues an access token for `identity` with the lifetime from the cluster settings; see
-    /// [`jittered_ttl`].
+    /// `jittered_ttl`.
     ///
     /// # Errors
     /// [`TokenError::NoKey`] if the cluster has no signing key yet.

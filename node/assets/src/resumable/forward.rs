@@ -35,7 +35,7 @@ impl AssetService {
     /// Executes one step of an upload that is stored on `node`, locally or by forwarding it.
     ///
     /// # Errors
-    /// As for [`AssetService::handle_step`]. Also `unavailable` while `node` is unreachable, and
+    /// As for `AssetService::handle_step`. Also `unavailable` while `node` is unreachable, and
     /// `unknown_outcome` if its response was lost.
     pub async fn route_step(
         &self,

@@ -49,7 +49,7 @@ struct Ring {
     stored_after: u64,
     batches: VecDeque<Arc<StoredBatch>>,
     bytes: usize,
-    /// When a gateway last read the ring. `None` if none has within [`AGE_MAX`].
+    /// When a gateway last read the ring. `None` if none has within `AGE_MAX`.
     read_at: Option<Instant>,
 }
 
@@ -77,13 +77,13 @@ struct Shared {
     /// Whether some node does not serve some shard, so that this node may become its source.
     is_needed: AtomicBool,
     published: watch::Sender<()>,
-    /// Replaces [`AGE_MAX`] as the time for which events are kept. The simulator shortens it to
+    /// Replaces `AGE_MAX` as the time for which events are kept. The simulator shortens it to
     /// cause gaps.
     retention: Option<Duration>,
 }
 
 impl EventBuffer {
-    /// Creates a buffer that keeps events for `retention`, or by default for [`AGE_MAX`].
+    /// Creates a buffer that keeps events for `retention`, or by default for `AGE_MAX`.
     pub fn new(retention: Option<Duration>) -> Self {
         Self(Arc::new(Shared { retention, ..Shared::default() }))
     }

@@ -6,7 +6,7 @@
 //!
 //! * A request's session is accepted from a profile for [`SESSION_STALENESS_MAX`].
 //! * A connection uses its user's settings and storage usage at any age, and a use after
-//!   [`REFRESH_AFTER`] starts a refresh. Only a connected user's events reach this node, so opening a
+//!   `REFRESH_AFTER` starts a refresh. Only a connected user's events reach this node, so opening a
 //!   connection, or checking it after lost events, always reads the profile again.
 
 use std::sync::Arc;

@@ -138,7 +138,7 @@ impl MessageScan {
     }
 }
 
-/// Returns the first message of `range` that satisfies `is_match`, within [`SCAN_BYTES_MAX`].
+/// Returns the first message of `range` that satisfies `is_match`, within `SCAN_BYTES_MAX`.
 pub fn find_message(
     replica: &ShardReader,
     id: ConversationId,
