@@ -1,4 +1,4 @@
-//! Runs rustfmt, clippy and cargo-deny.
+//! Runs rustfmt, clippy, rustdoc and cargo-deny.
 
 use std::process::Stdio;
 
@@ -13,6 +13,16 @@ pub(crate) fn check_formatting() -> bool {
 pub(crate) fn check_clippy() -> bool {
     let arguments = ["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
     report_step("clippy", cargo(&arguments))
+}
+
+/// Returns whether the workspace's documentation builds without a rustdoc warning.
+pub(crate) fn check_docs() -> bool {
+    let status = subprocess::cargo()
+        .args(["doc", "--workspace", "--no-deps", "--keep-going", "--quiet"])
+        .env("RUSTDOCFLAGS", "-D warnings")
+        .stdin(Stdio::null())
+        .status();
+    report_step("rustdoc", status.is_ok_and(|status| status.success()))
 }
 
 /// Returns whether cargo-deny accepts all dependencies. Reports the check as skipped if it is not

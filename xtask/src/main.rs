@@ -50,7 +50,8 @@ enum Task {
         /// external tools.
         #[arg(long)]
         quick: bool,
-        /// Skip only clippy, for example if it already runs as part of the test build.
+        /// Skip clippy and rustdoc, which compile the workspace, for example if clippy already runs
+        /// as part of the test build.
         #[arg(long)]
         no_clippy: bool,
     },
@@ -218,7 +219,10 @@ fn verify(quick: bool, no_clippy: bool) -> bool {
     if !quick {
         passed &= deploy::run_external_checks();
         passed &= lint::check_formatting();
-        passed &= no_clippy || lint::check_clippy();
+        if !no_clippy {
+            passed &= lint::check_clippy();
+            passed &= lint::check_docs();
+        }
         passed &= lint::check_dependencies();
     }
     passed
