@@ -6,7 +6,7 @@
 //! catches up from history, because the log is the source of truth.
 //!
 //! The hints of a direct conversation or a group go to its members' sessions, and those of a
-//! channel to the sessions that have [subscribed](channels) to it.
+//! channel to the sessions that have subscribed to it.
 
 mod channels;
 mod cursor_update;
