@@ -9,8 +9,10 @@ const proxied = { target: node, secure: false, ws: true }
 
 /** The dev server injects styles from a script, which the content security policy forbids. */
 const stripCspInDev: Plugin = {
-  name: 'strip-csp-in-dev', apply: 'serve',
-  transformIndexHtml: (page) => page.replace(/<meta http-equiv="Content-Security-Policy"[^>]*>/, ''),
+  name: 'strip-csp-in-dev',
+  apply: 'serve',
+  transformIndexHtml: (page) =>
+    page.replace(/<meta http-equiv="Content-Security-Policy"[^>]*>/, ''),
 }
 
 /**
@@ -18,7 +20,8 @@ const stripCspInDev: Plugin = {
  * only the console does. Browsers ignore the unknown link relation.
  */
 const listLazyChunks: Plugin = {
-  name: 'list-lazy-chunks', apply: 'build',
+  name: 'list-lazy-chunks',
+  apply: 'build',
   transformIndexHtml: {
     order: 'post',
     handler(page, { path, bundle = {}, chunk }) {
@@ -26,17 +29,29 @@ const listLazyChunks: Plugin = {
       for (const name of names) {
         const file = bundle[name]
         if (file?.type !== 'chunk') continue
-        for (const other of [...file.imports, ...file.dynamicImports, ...(file.viteMetadata?.importedCss ?? [])]) names.add(other)
+        for (const other of [
+          ...file.imports,
+          ...file.dynamicImports,
+          ...(file.viteMetadata?.importedCss ?? []),
+        ])
+          names.add(other)
       }
-      return [...names].filter((name) => name in bundle && !page.includes(name)).sort()
-        .map((name) => ({ tag: 'link', attrs: { rel: 'kept', href: `/${name}` }, injectTo: 'head' as const }))
+      return [...names]
+        .filter((name) => name in bundle && !page.includes(name))
+        .sort()
+        .map((name) => ({
+          tag: 'link',
+          attrs: { rel: 'kept', href: `/${name}` },
+          injectTo: 'head' as const,
+        }))
     },
   },
 }
 
 /** Copies RapiDoc, the viewer that a node serves at /docs, and its licences into the output. */
 const copyApiViewer: Plugin = {
-  name: 'copy-api-viewer', apply: 'build',
+  name: 'copy-api-viewer',
+  apply: 'build',
   generateBundle() {
     for (const path of ['dist/rapidoc-min.js', 'dist/rapidoc-min.js.LICENSE.txt', 'LICENSE.txt']) {
       const source = readFileSync(new URL(`node_modules/rapidoc/${path}`, import.meta.url))
@@ -47,21 +62,42 @@ const copyApiViewer: Plugin = {
 
 /** Builds the service worker as one classic script, because not every browser runs it as a module. */
 const buildServiceWorker: Plugin = {
-  name: 'build-service-worker', apply: 'build',
+  name: 'build-service-worker',
+  apply: 'build',
   async generateBundle() {
     const rolldownOptions = { input: 'src/app/worker/main.ts', output: { format: 'iife' as const } }
-    const built = await build({ configFile: false, logLevel: 'warn', build: { target: 'es2022', write: false, rolldownOptions } })
-    this.emitFile({ type: 'asset', fileName: 'sw.js', source: (built as Rolldown.RolldownOutput).output[0].code })
+    const built = await build({
+      configFile: false,
+      logLevel: 'warn',
+      build: { target: 'es2022', write: false, rolldownOptions },
+    })
+    this.emitFile({
+      type: 'asset',
+      fileName: 'sw.js',
+      source: (built as Rolldown.RolldownOutput).output[0].code,
+    })
   },
 }
 
 export default defineConfig({
   plugins: [svelte(), listLazyChunks, copyApiViewer, buildServiceWorker, stripCspInDev],
   build: {
-    target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true,
+    target: 'es2022',
+    assetsInlineLimit: 0,
+    modulePreload: false,
+    reportCompressedSize: true,
     license: { fileName: 'third-party-licenses.txt' },
     rolldownOptions: { input: { index: 'index.html', console: 'console.html' } },
   },
-  server: { fs: { allow: ['.', '../typescript'] }, proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
+  server: {
+    fs: { allow: ['.', '../typescript'] },
+    proxy: {
+      '/v1': proxied,
+      '/v1.0': proxied,
+      '/asset': proxied,
+      '/chat': proxied,
+      '/messages': proxied,
+    },
+  },
   test: { include: ['src/**/*.test.ts'] },
 })

@@ -30,14 +30,23 @@ export async function runTests() {
 
 /** Sends a request with an optional JSON body to a node. */
 export async function call(node, method, path, { token, body } = {}) {
-  const headers = { 'content-type': 'application/json', ...(token && { authorization: `Bearer ${token}` }) }
-  return fetch(`https://${nodes[node % nodes.length]}${path}`, { method, headers, body: body && JSON.stringify(body) })
+  const headers = {
+    'content-type': 'application/json',
+    ...(token && { authorization: `Bearer ${token}` }),
+  }
+  return fetch(`https://${nodes[node % nodes.length]}${path}`, {
+    method,
+    headers,
+    body: body && JSON.stringify(body),
+  })
 }
 
 /** Registers a user and opens a session. */
 export async function createUser(name, node = 0) {
   const user = { userId: `${name}-${RUN}`, password: `${name} has a long password` }
   assert.equal((await call(node, 'POST', '/v1/users', { body: user })).status, 201)
-  const session = await call(node, 'POST', '/v1/sessions', { body: { ...user, deviceName: 'script' } })
+  const session = await call(node, 'POST', '/v1/sessions', {
+    body: { ...user, deviceName: 'script' },
+  })
   return { name: user.userId, token: (await session.json()).accessToken }
 }

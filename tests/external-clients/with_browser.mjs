@@ -16,7 +16,9 @@ async function key(node) {
   await once(socket, 'secureConnect')
   const { publicKey } = new X509Certificate(socket.getPeerCertificate().raw)
   socket.destroy()
-  return createHash('sha256').update(publicKey.export({ type: 'spki', format: 'der' })).digest('base64')
+  return createHash('sha256')
+    .update(publicKey.export({ type: 'spki', format: 'der' }))
+    .digest('base64')
 }
 
 /** Runs in the page: connects, sends `payload` if given, and returns the first matching item. */
@@ -28,10 +30,17 @@ function talk({ node, token, payload, text }) {
     socket.onerror = () => reject(new Error('connection failed'))
     socket.onmessage = ({ data }) => {
       const frame = JSON.parse(data)
-      if (frame.connection_id && !frame.payload && !frame.messages && payload) socket.send(JSON.stringify({ connection_id: frame.connection_id, payload: [payload] }))
+      if (frame.connection_id && !frame.payload && !frame.messages && payload)
+        socket.send(JSON.stringify({ connection_id: frame.connection_id, payload: [payload] }))
       const items = [frame, ...(frame.messages ?? [])].flatMap((one) => one.payload ?? [])
-      const found = items.find((item) => (payload ? item.messageId === payload.messageId : item.messageText === text))
-      if (found) { socket.onclose = null; socket.close(1000); resolve(found) }
+      const found = items.find((item) =>
+        payload ? item.messageId === payload.messageId : item.messageText === text,
+      )
+      if (found) {
+        socket.onclose = null
+        socket.close(1000)
+        resolve(found)
+      }
     }
   })
 }
@@ -43,12 +52,17 @@ async function work({ node, name }) {
     if (!response.ok) throw new Error(`${method} ${path}: ${response.status}`)
     return response
   }
-  const [json, user] = [{ 'content-type': 'application/json' }, JSON.stringify({ userId: name, password: 'a long password' })]
+  const [json, user] = [
+    { 'content-type': 'application/json' },
+    JSON.stringify({ userId: name, password: 'a long password' }),
+  ]
   await request('POST', '/v1/users', json, user)
   const { accessToken } = await (await request('POST', '/v1/sessions', json, user)).json()
   const authorization = `Bearer ${accessToken}`
   const tus = { authorization, 'tus-resumable': '1.0.0' }
-  const upload = (await request('POST', '/v1/uploads', { ...tus, 'upload-length': '5' })).headers.get('location')
+  const upload = (
+    await request('POST', '/v1/uploads', { ...tus, 'upload-length': '5' })
+  ).headers.get('location')
   const step = { ...tus, 'upload-offset': '0', 'content-type': 'application/offset+octet-stream' }
   const patched = await request('PATCH', upload, step, 'bytes')
   const file = await request('GET', `/v1.0/asset/${upload.split('-').at(-1)}`, { authorization })
@@ -58,11 +72,17 @@ async function work({ node, name }) {
 const keys = await Promise.all(nodes.map(key))
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM,
-  args: ['--no-sandbox', '--disable-gpu', `--ignore-certificate-errors-spki-list=${keys.join(',')}`],
+  args: [
+    '--no-sandbox',
+    '--disable-gpu',
+    `--ignore-certificate-errors-spki-list=${keys.join(',')}`,
+  ],
 })
 
 /** Another origin. It must be local, because browsers block public pages from reaching loopback. */
-const application = http.createServer((_, response) => response.writeHead(200, { 'content-type': 'text/html' }).end('<p>an application'))
+const application = http.createServer((_, response) =>
+  response.writeHead(200, { 'content-type': 'text/html' }).end('<p>an application'),
+)
 application.listen(0, '127.0.0.1')
 await once(application, 'listening')
 const APPLICATION = `http://127.0.0.1:${application.address().port}/`
@@ -74,13 +94,23 @@ async function visit(address, how, what = talk) {
   return page.evaluate(what, how)
 }
 
-for (const [from, address] of [['their nodes', (node) => `https://${node}/`], ['an application', () => APPLICATION]]) {
+for (const [from, address] of [
+  ['their nodes', (node) => `https://${node}/`],
+  ['an application', () => APPLICATION],
+]) {
   test(`two users chat from pages that come from ${from}`, async () => {
-    const [ann, ben] = [await createUser(`ann-${from.length}`, 0), await createUser(`ben-${from.length}`, 1)]
+    const [ann, ben] = [
+      await createUser(`ann-${from.length}`, 0),
+      await createUser(`ben-${from.length}`, 1),
+    ]
     const payload = { receiverId: ben.name, messageId: 'm1', messageText: 'hello, <b>Ben</b>' }
     const response = await visit(address(nodes[0]), { node: nodes[0], token: ann.token, payload })
     assert.deepEqual([response.receivedServer, response.sequence], [true, 1])
-    const got = await visit(address(nodes[1]), { node: nodes[1], token: ben.token, text: payload.messageText })
+    const got = await visit(address(nodes[1]), {
+      node: nodes[1],
+      token: ben.token,
+      text: payload.messageText,
+    })
     assert.equal(got.senderId, ann.name)
   })
 }
@@ -91,7 +121,10 @@ test('a page of another origin registers, logs in and uploads a file with tus', 
 })
 
 test('a browser gets close code 4401 for an invalid token', async () => {
-  await assert.rejects(visit(APPLICATION, { node: nodes[0], token: 'nonsense', text: '' }), /closed: 4401/)
+  await assert.rejects(
+    visit(APPLICATION, { node: nodes[0], token: 'nonsense', text: '' }),
+    /closed: 4401/,
+  )
 })
 
 await runTests()

@@ -15,7 +15,9 @@ function upload(user, node, options = {}, cut = Infinity) {
       headers: { Authorization: `Bearer ${user.token}` },
       metadata: { filename: 'Grüße.bin', filetype: 'application/x-thing' },
       retryDelays: [100, 500, 1000],
-      onProgress: (sent) => { if (sent >= cut) one.abort().then(() => resolve(one), reject) },
+      onProgress: (sent) => {
+        if (sent >= cut) one.abort().then(() => resolve(one), reject)
+      },
       onSuccess: () => resolve(one),
       onError: reject,
       ...options,
@@ -35,7 +37,11 @@ async function download(user, url, node) {
 
 test('a file uploads in one request, in chunks, and with data in the creation request', async () => {
   const user = await createUser('tus')
-  for (const options of [{}, { chunkSize: 1_000_000 }, { chunkSize: 1_000_000, uploadDataDuringCreation: true }]) {
+  for (const options of [
+    {},
+    { chunkSize: 1_000_000 },
+    { chunkSize: 1_000_000, uploadDataDuringCreation: true },
+  ]) {
     const { url } = await upload(user, 0, options)
     assert.ok((await download(user, url, 1)).equals(CONTENT))
   }
@@ -47,7 +53,13 @@ test('an interrupted upload resumes on another node', async () => {
     const half = await upload(user, 0, { chunkSize }, 3_000_000)
     const uploadUrl = half.url.replace(nodes[0], nodes[1])
     let first
-    const whole = await upload(user, 1, { uploadUrl, chunkSize, onProgress: (sent) => { first ??= sent } })
+    const whole = await upload(user, 1, {
+      uploadUrl,
+      chunkSize,
+      onProgress: (sent) => {
+        first ??= sent
+      },
+    })
     assert.ok(first > 0, 'the upload resumed instead of restarting')
     assert.ok((await download(user, whole.url, 0)).equals(CONTENT))
   }
@@ -58,7 +70,15 @@ test('a terminated upload is deleted', async () => {
   const half = await upload(user, 0, { chunkSize: 1_000_000 }, 2_000_000)
   await half.abort(true)
   const path = new URL(half.url).pathname
-  assert.equal((await fetch(`https://${nodes[0]}${path}`, { method: 'HEAD', headers: { authorization: `Bearer ${user.token}`, 'tus-resumable': '1.0.0' } })).status, 404)
+  assert.equal(
+    (
+      await fetch(`https://${nodes[0]}${path}`, {
+        method: 'HEAD',
+        headers: { authorization: `Bearer ${user.token}`, 'tus-resumable': '1.0.0' },
+      })
+    ).status,
+    404,
+  )
 })
 
 await runTests()

@@ -1,5 +1,12 @@
 import { direct } from '@synod/sdk'
-import { SynodProvider, useClient, useConnection, useConversations, useCreateClient, useTimeline } from '@synod/sdk/react'
+import {
+  SynodProvider,
+  useClient,
+  useConnection,
+  useConversations,
+  useCreateClient,
+  useTimeline,
+} from '@synod/sdk/react'
 import { StrictMode, useEffect, useState } from 'react'
 import { createRoot } from 'react-dom/client'
 
@@ -37,7 +44,9 @@ function Chat({ people }) {
     <>
       <header>
         <h1>Chat</h1>
-        <small>{client.userId} is {status}</small>
+        <small>
+          {client.userId} is {status}
+        </small>
         <button onClick={logOut}>Log out</button>
       </header>
       <nav>
@@ -54,7 +63,8 @@ function Chat({ people }) {
 
 function Conversation({ peer, name }) {
   const client = useClient()
-  const { conversation, messages, partials, pending, typing, hasOlder, loadOlder, markRead } = useTimeline(peer)
+  const { conversation, messages, partials, pending, typing, hasOlder, loadOlder, markRead } =
+    useTimeline(peer)
   useEffect(markRead, [markRead, messages])
 
   function submit(event) {
@@ -71,18 +81,32 @@ function Conversation({ peer, name }) {
           {messages.map(({ seq, sender, text, system, deleted }) => (
             <p key={seq} className={system ? 'system' : sender === client.userId ? 'own' : ''}>
               {deleted ? 'Deleted' : text}
-              {sender === client.userId && <small>{seq <= conversation.readByAll ? ' ✓✓' : ' ✓'}</small>}
+              {sender === client.userId && (
+                <small>{seq <= conversation.readByAll ? ' ✓✓' : ' ✓'}</small>
+              )}
             </p>
           ))}
-          {partials.map(({ messageId, text }) => <p key={messageId} className="partial">{text}…</p>)}
+          {partials.map(({ messageId, text }) => (
+            <p key={messageId} className="partial">
+              {text}…
+            </p>
+          ))}
           {pending.map(({ messageId, text, problem }) => (
-            <p key={messageId} className="own">{text} <small>{problem ? problem.detail : 'sending'}</small></p>
+            <p key={messageId} className="own">
+              {text} <small>{problem ? problem.detail : 'sending'}</small>
+            </p>
           ))}
           {typing.length > 0 && <small>{name} is typing…</small>}
         </div>
       </div>
       <form onSubmit={submit}>
-        <input name="text" aria-label={`Message to ${name}`} autoComplete="off" required onInput={() => client.setTyping(peer)} />
+        <input
+          name="text"
+          aria-label={`Message to ${name}`}
+          autoComplete="off"
+          required
+          onInput={() => client.setTyping(peer)}
+        />
         <button>Send</button>
       </form>
     </>
@@ -100,4 +124,6 @@ function Login() {
 }
 
 const me = await (await fetch('/me')).json()
-createRoot(document.getElementById('root')).render(<StrictMode>{me.userId ? <App {...me} /> : <Login />}</StrictMode>)
+createRoot(document.getElementById('root')).render(
+  <StrictMode>{me.userId ? <App {...me} /> : <Login />}</StrictMode>,
+)

@@ -14,18 +14,33 @@ const users = [
 
 // Chat: give each user an account. Repeating this is harmless.
 const synod = createServerClient({ url: SYNOD_URL, apiKey: SYNOD_API_KEY })
-const people = [...users.map(({ id, name }) => ({ id, name })), { id: 'bot', name: 'Bot' }, { id: 'support', name: 'Support' }]
+const people = [
+  ...users.map(({ id, name }) => ({ id, name })),
+  { id: 'bot', name: 'Bot' },
+  { id: 'support', name: 'Support' },
+]
 for (const { id, name } of people) await synod.putUser(id, { displayName: name })
 
 const app = express()
 app.use(express.urlencoded(), express.static('dist'))
-app.use(session({ secret: randomUUID(), resave: false, saveUninitialized: false, cookie: { sameSite: 'lax' } }))
+app.use(
+  session({
+    secret: randomUUID(),
+    resave: false,
+    saveUninitialized: false,
+    cookie: { sameSite: 'lax' },
+  }),
+)
 
 app.get('/', (request, response) => response.sendFile('index.html', { root: '.' }))
-app.get('/me', (request, response) => response.json({ userId: request.session.userId, people, chatUrl: SYNOD_URL }))
+app.get('/me', (request, response) =>
+  response.json({ userId: request.session.userId, people, chatUrl: SYNOD_URL }),
+)
 app.post('/logout', (request, response) => request.session.destroy(() => response.end()))
 app.post('/login', (request, response) => {
-  const user = users.find(({ email, password }) => email === request.body.email && password === request.body.password)
+  const user = users.find(
+    ({ email, password }) => email === request.body.email && password === request.body.password,
+  )
   if (!user) return response.status(401).send('Wrong email or password.')
   request.session.regenerate(() => {
     request.session.userId = user.id

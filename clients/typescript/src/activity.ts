@@ -10,14 +10,22 @@ const ENTRIES_MAX = 1_000
 /** The most streamed answers that a timeline has. One sender can start any number. */
 const TIMELINE_PARTIALS_MAX = 8
 
-interface Typist { conversation: ConversationId; user: string }
+interface Typist {
+  conversation: ConversationId
+  user: string
+}
 
 class ExpiringMap<T> {
   readonly #entries = new Map<string, { value: T; timer: ReturnType<typeof setTimeout> }>()
 
-  constructor(private readonly ttlMs: number, private readonly onExpired: (value: T) => void) {}
+  constructor(
+    private readonly ttlMs: number,
+    private readonly onExpired: (value: T) => void,
+  ) {}
 
-  values(): T[] { return [...this.#entries.values()].map(({ value }) => value) }
+  values(): T[] {
+    return [...this.#entries.values()].map(({ value }) => value)
+  }
 
   /** Returns whether the key is new. */
   set(key: string, value: T): boolean {
@@ -34,7 +42,9 @@ class ExpiringMap<T> {
     return this.#entries.delete(key)
   }
 
-  clear(): void { for (const key of this.#entries.keys()) this.delete(key) }
+  clear(): void {
+    for (const key of this.#entries.keys()) this.delete(key)
+  }
 
   #expire(key: string): void {
     const { value } = this.#entries.get(key)!
@@ -47,20 +57,38 @@ export class Activity {
   readonly #typists: ExpiringMap<Typist>
   readonly #partials: ExpiringMap<PartialMessage>
 
-  constructor(private readonly onTyping: (event: Typist & { typing: boolean }) => void, onPartialExpired: () => void) {
-    this.#typists = new ExpiringMap(TYPING_TTL_MS, (typist) => onTyping({ ...typist, typing: false }))
+  constructor(
+    private readonly onTyping: (event: Typist & { typing: boolean }) => void,
+    onPartialExpired: () => void,
+  ) {
+    this.#typists = new ExpiringMap(TYPING_TTL_MS, (typist) =>
+      onTyping({ ...typist, typing: false }),
+    )
     this.#partials = new ExpiringMap(PARTIAL_TTL_MS, onPartialExpired)
   }
 
-  typing(id: ConversationId): string[] { return this.#typists.values().filter(({ conversation }) => conversation === id).map(({ user }) => user) }
-  partials(id: ConversationId): PartialMessage[] { return this.#partials.values().filter(({ conversation }) => conversation === id).slice(-TIMELINE_PARTIALS_MAX) }
+  typing(id: ConversationId): string[] {
+    return this.#typists
+      .values()
+      .filter(({ conversation }) => conversation === id)
+      .map(({ user }) => user)
+  }
+  partials(id: ConversationId): PartialMessage[] {
+    return this.#partials
+      .values()
+      .filter(({ conversation }) => conversation === id)
+      .slice(-TIMELINE_PARTIALS_MAX)
+  }
 
   setTyping(conversation: ConversationId, user: string, typing: boolean): void {
     const key = `${conversation} ${user}`
-    if (typing ? this.#typists.set(key, { conversation, user }) : this.#typists.delete(key)) this.onTyping({ conversation, user, typing })
+    if (typing ? this.#typists.set(key, { conversation, user }) : this.#typists.delete(key))
+      this.onTyping({ conversation, user, typing })
   }
 
-  setPartial(partial: PartialMessage): void { this.#partials.set(partialKey(partial), partial) }
+  setPartial(partial: PartialMessage): void {
+    this.#partials.set(partialKey(partial), partial)
+  }
 
   /** A stored message replaces its partial, and its sender has stopped typing. */
   onMessage(message: Omit<PartialMessage, 'text'>): void {
@@ -74,4 +102,6 @@ export class Activity {
   }
 }
 
-function partialKey({ conversation, sender, messageId }: Omit<PartialMessage, 'text'>): string { return `${conversation} ${sender} ${messageId}` }
+function partialKey({ conversation, sender, messageId }: Omit<PartialMessage, 'text'>): string {
+  return `${conversation} ${sender} ${messageId}`
+}

@@ -29,7 +29,9 @@ export function boundCount(value: unknown, max = COUNT_MAX): number {
 }
 
 /** Returns a time in milliseconds that can be formatted. */
-export function boundTime(value: unknown): number { return boundCount(value, TIME_MS_MAX) }
+export function boundTime(value: unknown): number {
+  return boundCount(value, TIME_MS_MAX)
+}
 
 /** Returns text that is safe to normalize; empty for anything but a string. */
 export function boundText(value: unknown, lengthMax = TEXT_LENGTH_MAX): string {
@@ -37,19 +39,26 @@ export function boundText(value: unknown, lengthMax = TEXT_LENGTH_MAX): string {
 }
 
 /** For a name or a reaction. */
-export function boundName(value: unknown): string { return boundText(value, NAME_LENGTH_MAX) }
+export function boundName(value: unknown): string {
+  return boundText(value, NAME_LENGTH_MAX)
+}
 
 /** Leaves every valid id of a user, group or message as it is. */
-export function boundId(value: unknown): string { return typeof value === 'string' ? value.slice(0, NAME_LENGTH_MAX) : '' }
+export function boundId(value: unknown): string {
+  return typeof value === 'string' ? value.slice(0, NAME_LENGTH_MAX) : ''
+}
 
 /** Throws unless it is a conversation's id, since keys of the store begin with one. Only a node can get it wrong. */
 export function checkConversationId(id: unknown): string {
-  if (typeof id !== 'string' || !/^[0-9a-f]{32}$/.test(id)) throw new RangeError('a conversation id must have 16 bytes')
+  if (typeof id !== 'string' || !/^[0-9a-f]{32}$/.test(id))
+    throw new RangeError('a conversation id must have 16 bytes')
   return id
 }
 
 export function boundRanges(ranges: { first: unknown; last: unknown }[]): SeqRange[] {
-  return ranges.slice(0, RANGES_MAX).map(({ first, last }) => ({ first: boundCount(first), last: boundCount(last) }))
+  return ranges
+    .slice(0, RANGES_MAX)
+    .map(({ first, last }) => ({ first: boundCount(first), last: boundCount(last) }))
 }
 
 /** Drops data that is nested too deeply. Copying it into the store would overflow the stack. */
@@ -80,7 +89,12 @@ export function boundContent<T extends Content>(content: T): T {
 
 /** A long name keeps its end, which has the extension. */
 function boundAttachment({ asset, name, type, size }: Attachment): Attachment {
-  return { asset: boundId(asset), name: boundName(name.slice(-NAME_LENGTH_MAX)), type: boundName(type), size: boundCount(size) }
+  return {
+    asset: boundId(asset),
+    name: boundName(name.slice(-NAME_LENGTH_MAX)),
+    type: boundName(type),
+    size: boundCount(size),
+  }
 }
 
 /** Bounds a message of a frame or a response. Throws only for what no sender can cause. */
@@ -95,6 +109,8 @@ export function boundMessage(message: Message): Message {
     messageId: boundId(messageId),
     at: boundTime(at),
     replyCount: replyCount && boundCount(replyCount),
-    reactions: reactions.slice(0, REACTIONS_MAX).map(({ user, text }) => ({ user: boundId(user), text: boundName(text) })),
+    reactions: reactions
+      .slice(0, REACTIONS_MAX)
+      .map(({ user, text }) => ({ user: boundId(user), text: boundName(text) })),
   }
 }

@@ -9,7 +9,13 @@ import { Core, type CoreEvent } from './core.js'
 import { localProblem } from './errors.js'
 import { ServerFrameSchema } from './generated/frames_pb.js'
 import { deriveConversationId, fromHex, group } from './ids.js'
-import { needsRole, newConversation, type Change, type Conversation, type Message } from './records.js'
+import {
+  needsRole,
+  newConversation,
+  type Change,
+  type Conversation,
+  type Message,
+} from './records.js'
 import { memoryStorage } from './storage/memory.js'
 import { Store } from './store.js'
 import { timeline, type ViewSource } from './timeline.js'
@@ -19,11 +25,32 @@ const news = group('news')
 const ID = deriveConversationId('alice', news)
 
 function message(seq: number, over: Partial<Message> = {}): Message {
-  return { conversation: ID, seq, sender: 'bob', peer: news, messageId: `m${seq}`, at: seq, text: `${seq}`, uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], chain: `c${seq}`, ...over }
+  return {
+    conversation: ID,
+    seq,
+    sender: 'bob',
+    peer: news,
+    messageId: `m${seq}`,
+    at: seq,
+    text: `${seq}`,
+    uris: [],
+    replyTo: 0,
+    edits: 0,
+    deleted: false,
+    reactions: [],
+    chain: `c${seq}`,
+    ...over,
+  }
 }
-const range = (from: number, to: number) => Array.from({ length: to - from + 1 }, (_, at) => from + at)
+const range = (from: number, to: number) =>
+  Array.from({ length: to - from + 1 }, (_, at) => from + at)
 const messages = (from: number, to: number) => range(from, to).map((seq) => message(seq))
-const listed = (over: Partial<Conversation>): Conversation => ({ ...newConversation(ID, news), kind: 'channel', title: 'News', ...over })
+const listed = (over: Partial<Conversation>): Conversation => ({
+  ...newConversation(ID, news),
+  kind: 'channel',
+  title: 'News',
+  ...over,
+})
 
 /** A core and a store, joined as the engine joins them. */
 class Device {
@@ -40,42 +67,86 @@ class Device {
 
   async handle(event: CoreEvent): Promise<void> {
     const actions = this.core.handle(event, this.now)
-    this.#sent.push(...actions.flatMap((action) => (action.type === 'sendFrame' ? action.frame : [])))
-    await this.store.record(actions.flatMap((action) => (action.type === 'record' ? action.entry : [])), 'alice', '1')
+    this.#sent.push(
+      ...actions.flatMap((action) => (action.type === 'sendFrame' ? action.frame : [])),
+    )
+    await this.store.record(
+      actions.flatMap((action) => (action.type === 'record' ? action.entry : [])),
+      'alice',
+      '1',
+    )
   }
 
-  receive(frame: ServerFrame): Promise<void> { return this.handle({ kind: 'frame', frame }) }
+  receive(frame: ServerFrame): Promise<void> {
+    return this.handle({ kind: 'frame', frame })
+  }
 
   async connect(last: number, lastChange = 0, read = 0): Promise<this> {
     await this.handle({ kind: 'opened', token: 't', resume: '', renewAt: Infinity })
-    await this.receive({ type: 'welcome', user: 'alice', device: '1', node: 1, resume: '', nodes: [] })
+    await this.receive({
+      type: 'welcome',
+      user: 'alice',
+      device: '1',
+      node: 1,
+      resume: '',
+      nodes: [],
+    })
     await this.head(last, lastChange, read)
     return this
   }
 
-  head(last: number, lastChange = 0, read = 0): Promise<void> { return this.receive({ type: 'channelHeads', heads: [{ conversation: ID, group: 'news', last, lastChange, read }] }) }
-  deliver(from: number, to = from): Promise<void> { return this.receive({ type: 'deliver', messages: messages(from, to) }) }
-  change(number: number, what: Change['what']): Promise<void> { return this.receive({ type: 'changes', changes: [{ conversation: ID, number, after: 0, by: 'bob', at: 0, what }] }) }
+  head(last: number, lastChange = 0, read = 0): Promise<void> {
+    return this.receive({
+      type: 'channelHeads',
+      heads: [{ conversation: ID, group: 'news', last, lastChange, read }],
+    })
+  }
+  deliver(from: number, to = from): Promise<void> {
+    return this.receive({ type: 'deliver', messages: messages(from, to) })
+  }
+  change(number: number, what: Change['what']): Promise<void> {
+    return this.receive({
+      type: 'changes',
+      changes: [{ conversation: ID, number, after: 0, by: 'bob', at: 0, what }],
+    })
+  }
 
   take<Type extends ClientFrame['type']>(type: Type): Extract<ClientFrame, { type: Type }>[] {
-    return this.#sent.splice(0).filter((frame): frame is Extract<ClientFrame, { type: Type }> => frame.type === type)
+    return this.#sent
+      .splice(0)
+      .filter((frame): frame is Extract<ClientFrame, { type: Type }> => frame.type === type)
   }
 
   /** Requests a page, and returns the function that answers the request. */
   async fetch(before: number): Promise<(page: Message[], last?: number) => Promise<void>> {
     await this.handle({ kind: 'fetch', conversation: ID, before })
     const { tag } = this.take('history')[0]!
-    return (page, last = before - 1) => this.receive({ type: 'page', tag, messages: page, expired: 0, last })
+    return (page, last = before - 1) =>
+      this.receive({ type: 'page', tag, messages: page, expired: 0, last })
   }
 
   async post(id: string): Promise<void> {
-    await this.store.enqueue({ id, conversation: ID, peer: news, text: id, replyTo: 0, files: [], at: 0 })
+    await this.store.enqueue({
+      id,
+      conversation: ID,
+      peer: news,
+      text: id,
+      replyTo: 0,
+      files: [],
+      at: 0,
+    })
     await this.reloadOutbox()
   }
 
-  async reloadOutbox(): Promise<void> { await this.handle({ kind: 'outbox', ...(await this.store.outbox()) }) }
-  async row(): Promise<Conversation> { return (await this.store.conversation(ID))! }
-  async texts(): Promise<string[]> { return (await this.store.latestMessages(ID, 1_000)).map(({ text }) => text) }
+  async reloadOutbox(): Promise<void> {
+    await this.handle({ kind: 'outbox', ...(await this.store.outbox()) })
+  }
+  async row(): Promise<Conversation> {
+    return (await this.store.conversation(ID))!
+  }
+  async texts(): Promise<string[]> {
+    return (await this.store.latestMessages(ID, 1_000)).map(({ text }) => text)
+  }
 }
 
 /** Opens a timeline as another tab does. With a `log`, its requests reach `device` and are answered. */
@@ -83,14 +154,31 @@ function openTimeline(device: Device, log?: Message[]) {
   const listeners = new Set<() => void>()
   const source: ViewSource = {
     listThread: () => Promise.reject(new Error('offline')),
-    store: new Store(device.storage), activity: new Activity(() => {}, () => {}), userId: 'alice', isClosed: false,
-    onChange(listener) { listeners.add(listener); return () => listeners.delete(listener) },
-    report(error) { throw error },
+    store: new Store(device.storage),
+    activity: new Activity(
+      () => {},
+      () => {},
+    ),
+    userId: 'alice',
+    isClosed: false,
+    onChange(listener) {
+      listeners.add(listener)
+      return () => listeners.delete(listener)
+    },
+    report(error) {
+      throw error
+    },
     async request(event) {
       if (!log) return
       await device.handle(event)
       for (const { tag, before } of device.take('history')) {
-        await device.receive({ type: 'page', tag, messages: log.slice(0, before - 1).slice(-50), expired: 0, last: log.length })
+        await device.receive({
+          type: 'page',
+          tag,
+          messages: log.slice(0, before - 1).slice(-50),
+          expired: 0,
+          last: log.length,
+        })
         for (const listener of [...listeners]) listener()
       }
     },
@@ -101,7 +189,14 @@ function openTimeline(device: Device, log?: Message[]) {
 describe('heads', () => {
   test('a head adds the channel with its unread count, and fetches nothing', async () => {
     const device = await new Device().connect(120, 0, 100)
-    expect(await device.row()).toMatchObject({ kind: 'channel', peer: news, last: 120, read: 100, unread: 20, canPost: false })
+    expect(await device.row()).toMatchObject({
+      kind: 'channel',
+      peer: news,
+      last: 120,
+      read: 100,
+      unread: 20,
+      canPost: false,
+    })
     expect(device.take('history')).toEqual([])
     await device.deliver(121)
     await device.head(130, 0, 105)
@@ -124,9 +219,13 @@ describe('heads', () => {
   test('an offline start shows the stored messages, and none from before a gap', async () => {
     const device = await new Device().connect(0)
     await device.deliver(1, 3)
-    const shown = () => new Promise((resolve) => {
-      const stop = openTimeline(new Device(device.storage)).subscribe((view) => { stop(); resolve(view.messages.map(({ seq }) => seq)) })
-    })
+    const shown = () =>
+      new Promise((resolve) => {
+        const stop = openTimeline(new Device(device.storage)).subscribe((view) => {
+          stop()
+          resolve(view.messages.map(({ seq }) => seq))
+        })
+      })
     await device.connect(9)
     expect(await shown()).toEqual([1, 2, 3])
     await device.deliver(10, 11)
@@ -149,7 +248,9 @@ describe('heads', () => {
     await device.head(2, 1)
     await answerEarly(messages(1, 2))
     expect(await device.texts()).toEqual([])
-    await (await device.fetch(3))([message(1), message(2, { text: '', deleted: true })])
+    await (
+      await device.fetch(3)
+    )([message(1), message(2, { text: '', deleted: true })])
     expect(await device.texts()).toEqual(['1', ''])
   })
 
@@ -187,7 +288,9 @@ describe('heads', () => {
     const device = await new Device().connect(0)
     await device.deliver(1, 2)
     await device.connect(3)
-    await (await device.fetch(4))([message(1), message(2, { text: 'restored', chain: 'other' }), message(3)])
+    await (
+      await device.fetch(4)
+    )([message(1), message(2, { text: 'restored', chain: 'other' }), message(3)])
     expect(await device.texts()).toEqual(['restored', '3'])
     expect(await device.row()).toMatchObject({ kind: 'channel', canPost: false, last: 3 })
   })
@@ -196,13 +299,23 @@ describe('heads', () => {
 describe('confirmations', () => {
   test('messages and changes are not confirmed, and typing is not sent', async () => {
     const { core } = await new Device().connect(0)
-    const change: Change = { conversation: ID, number: 1, after: 1, by: 'bob', at: 0, what: { kind: 'renamed', name: 'New' } }
+    const change: Change = {
+      conversation: ID,
+      number: 1,
+      after: 1,
+      by: 'bob',
+      at: 0,
+      what: { kind: 'renamed', name: 'New' },
+    }
     const events: CoreEvent[] = [
       { kind: 'frame', frame: { type: 'deliver', messages: [message(1)] } },
       { kind: 'frame', frame: { type: 'changes', changes: [change] } },
       { kind: 'typing', conversation: ID, on: true },
     ]
-    expect(events.flatMap((event) => core.handle(event, 0)).map(({ type }) => type)).toEqual(['record', 'record'])
+    expect(events.flatMap((event) => core.handle(event, 0)).map(({ type }) => type)).toEqual([
+      'record',
+      'record',
+    ])
   })
 
   test('one read marker is in flight at a time, and a failed one is repeated', async () => {
@@ -213,7 +326,13 @@ describe('confirmations', () => {
     await device.receive({ type: 'confirmed', tag: first[0]!.tag, conversation: ID, read: 3 })
     const second = device.take('confirm')
     expect(second).toMatchObject([{ seq: 5, read: true }])
-    await device.receive({ type: 'confirmed', tag: second[0]!.tag, conversation: ID, read: 0, problem: localProblem('unavailable', '', { retryable: true }) })
+    await device.receive({
+      type: 'confirmed',
+      tag: second[0]!.tag,
+      conversation: ID,
+      read: 0,
+      problem: localProblem('unavailable', '', { retryable: true }),
+    })
     expect(device.take('confirm')).toEqual([])
     device.now = device.core.wakeAt
     await device.handle({ kind: 'tick' })
@@ -225,7 +344,10 @@ describe('confirmations', () => {
     await device.handle({ kind: 'closed', code: 1006 })
     await device.handle({ kind: 'read', conversation: ID, seq: 9 })
     await device.connect(9)
-    expect([device.take('confirm'), (await device.row()).unread]).toMatchObject([[{ seq: 9, read: true }], 0])
+    expect([device.take('confirm'), (await device.row()).unread]).toMatchObject([
+      [{ seq: 9, read: true }],
+      0,
+    ])
   })
 })
 
@@ -234,15 +356,26 @@ describe('posting', () => {
     const device = new Device()
     await device.post('mine')
     await device.connect(5, 3)
-    await device.receive({ type: 'sent', tag: device.take('send')[0]!.tag, stored: { seq: 6, at: 0, order: 1 } })
-    expect([await device.texts(), await device.row()]).toMatchObject([['mine'], { last: 6, nextOrder: 2 }])
+    await device.receive({
+      type: 'sent',
+      tag: device.take('send')[0]!.tag,
+      stored: { seq: 6, at: 0, order: 1 },
+    })
+    expect([await device.texts(), await device.row()]).toMatchObject([
+      ['mine'],
+      { last: 6, nextOrder: 2 },
+    ])
   })
 
   test('a post that a skipped change may have deleted is not stored from the outbox', async () => {
     const device = await new Device().connect(0)
     await device.post('mine')
     await device.connect(1, 1)
-    await device.receive({ type: 'sent', tag: device.take('send').at(-1)!.tag, stored: { seq: 1, at: 0, order: 1 } })
+    await device.receive({
+      type: 'sent',
+      tag: device.take('send').at(-1)!.tag,
+      stored: { seq: 1, at: 0, order: 1 },
+    })
     expect([await device.texts(), (await device.store.outbox()).messages]).toEqual([[], []])
   })
 
@@ -250,11 +383,18 @@ describe('posting', () => {
     const device = await new Device().connect(0)
     await device.store.saveRole(ID, { role: 'admin', name: 'News', memberCount: 2 }, 0)
     await device.post('mine')
-    await device.receive({ type: 'sent', tag: device.take('send')[0]!.tag, problem: localProblem('posting_not_allowed', '') })
+    await device.receive({
+      type: 'sent',
+      tag: device.take('send')[0]!.tag,
+      problem: localProblem('posting_not_allowed', ''),
+    })
     await device.reloadOutbox()
     await device.connect(0)
     expect(device.take('send')).toEqual([])
-    expect([(await device.store.outbox()).messages, await device.row()]).toMatchObject([[{ failed: { code: 'posting_not_allowed' } }], { canPost: false }])
+    expect([(await device.store.outbox()).messages, await device.row()]).toMatchObject([
+      [{ failed: { code: 'posting_not_allowed' } }],
+      { canPost: false },
+    ])
   })
 
   test('the role follows changes, and is fetched again after skipped ones', async () => {
@@ -269,40 +409,87 @@ describe('posting', () => {
 })
 
 describe('the client', () => {
-  afterEach(() => { vi.unstubAllGlobals() })
+  afterEach(() => {
+    vi.unstubAllGlobals()
+  })
 
   test('a joined channel gets its name and role although the list lags, and refuses what channels lack', async () => {
     let push!: (frame: MessageInitShape<typeof ServerFrameSchema>['frame']) => void
-    vi.stubGlobal('WebSocket', class {
-      onopen?: () => void
-      onmessage?: (event: { data: ArrayBuffer }) => void
-      constructor() {
-        push = (frame) => this.onmessage?.({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { frame })).slice().buffer })
-        setTimeout(() => this.onopen?.())
-      }
-      send() { if (client.connection.getSnapshot().status !== 'online') push({ case: 'welcome', value: { user: 'alice' } }) }
-      close() {}
-    })
-    const entry = { conversationId: ID, kind: 'channel', groupId: 'news', name: 'News', memberCount: 3, lastSequence: 4, lastChange: 0, lastActivity: '2026-01-01T00:00:00Z', lastMessage: null, unread: 4, read: 0, expiredUpTo: 0 }
+    vi.stubGlobal(
+      'WebSocket',
+      class {
+        onopen?: () => void
+        onmessage?: (event: { data: ArrayBuffer }) => void
+        constructor() {
+          push = (frame) =>
+            this.onmessage?.({
+              data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { frame })).slice()
+                .buffer,
+            })
+          setTimeout(() => this.onopen?.())
+        }
+        send() {
+          if (client.connection.getSnapshot().status !== 'online')
+            push({ case: 'welcome', value: { user: 'alice' } })
+        }
+        close() {}
+      },
+    )
+    const entry = {
+      conversationId: ID,
+      kind: 'channel',
+      groupId: 'news',
+      name: 'News',
+      memberCount: 3,
+      lastSequence: 4,
+      lastChange: 0,
+      lastActivity: '2026-01-01T00:00:00Z',
+      lastMessage: null,
+      unread: 4,
+      read: 0,
+      expiredUpTo: 0,
+    }
     const batches: number[] = []
     let isLinked = false
     vi.stubGlobal('fetch', async (url: string, { body }: RequestInit) => {
       const { pathname } = new URL(url)
-      if (pathname === '/v1/conversations') return Response.json({ conversations: isLinked ? [entry] : [], next_after: null })
-      if (pathname === '/v1/groups/news/members') return Response.json({ added: batches.push(JSON.parse(body as string).members.length) })
-      if (pathname !== '/v1/groups/news') return Response.json({ code: 'not_found' }, { status: 404 })
+      if (pathname === '/v1/conversations')
+        return Response.json({ conversations: isLinked ? [entry] : [], next_after: null })
+      if (pathname === '/v1/groups/news/members')
+        return Response.json({ added: batches.push(JSON.parse(body as string).members.length) })
+      if (pathname !== '/v1/groups/news')
+        return Response.json({ code: 'not_found' }, { status: 404 })
       isLinked = true
-      return Response.json({ kind: 'channel', name: 'News', role: 'admin', memberCount: 2, members: [] })
+      return Response.json({
+        kind: 'channel',
+        name: 'News',
+        role: 'admin',
+        memberCount: 2,
+        members: [],
+      })
     })
     const storage = memoryStorage()
-    await new Store(storage).signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
+    await new Store(storage).signIn({
+      user: 'alice',
+      device: '1',
+      access: 'a',
+      refresh: 'r',
+      renewAt: Infinity,
+    })
     const client = await createClient({ url: 'https://chat.example', storage })
     const errors: Error[] = []
     client.on('error', (error) => errors.push(error))
     const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 30_000 })
     await client.conversations.load()
-    push({ case: 'channelHeads', value: { heads: [{ conversation: fromHex(ID), group: 'news', lastSeq: 4n }] } })
-    await eventually(async () => expect((await client.conversations.load()).conversations).toMatchObject([{ kind: 'channel', peer: news, title: 'News', memberCount: 3, unread: 4, canPost: true }]))
+    push({
+      case: 'channelHeads',
+      value: { heads: [{ conversation: fromHex(ID), group: 'news', lastSeq: 4n }] },
+    })
+    await eventually(async () =>
+      expect((await client.conversations.load()).conversations).toMatchObject([
+        { kind: 'channel', peer: news, title: 'News', memberCount: 3, unread: 4, canPost: true },
+      ]),
+    )
 
     await client.addMembers('news', range(1, 2_001).map(String))
     expect(batches).toEqual([1_000, 1_000, 1])

@@ -8,12 +8,28 @@ import { CUSTOM_DEPTH_MAX } from './bounds.js'
 import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
-import { CLOSED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
+import {
+  CLOSED,
+  invalid,
+  localProblem,
+  notInChannel,
+  SIGNED_OUT,
+  SynodError,
+  type Problem,
+} from './errors.js'
 import { Files, type DownloadOptions } from './files/files.js'
 import { toOutgoingFile } from './files/uploader.js'
 import { forwardedContent, type ForwardOptions } from './forward.js'
 import { memberBatches, parseOrigin, pathSegment } from './http.js'
-import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
+import {
+  checkName,
+  checkPeer,
+  deriveConversationId,
+  generateId,
+  group,
+  type ConversationId,
+  type Peer,
+} from './ids.js'
 import { Invitations } from './invitations.js'
 import { toJson } from './json.js'
 import { checkMentions } from './mentions.js'
@@ -22,7 +38,13 @@ import { LiveQuery, shareUnchanged } from './observable.js'
 import { ProfileCache } from './profiles/cache.js'
 import { Profiles } from './profiles/profiles.js'
 import { PushSubscriber, type PushWorker } from './push-subscription.js'
-import { newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
+import {
+  newConversation,
+  parseCustom,
+  type CustomData,
+  type Message,
+  type MessageOpKind,
+} from './records.js'
 import { groupPath, RestClient } from './rest.js'
 import { requireWebCrypto, throwIfAborted } from './runtime.js'
 import { search } from './search.js'
@@ -33,15 +55,43 @@ import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
 import { thread } from './thread.js'
 import { conversationList, timeline, type ViewSource } from './timeline.js'
 import type {
-  BanPage, BlockList,
-  ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
-  Timeline, TimelineOptions, User, Identity, KeyBackup, SearchOptions, SearchResult, Verifications,
-  MessageReceipts, MessageUpdate, Thread, ThreadPage, ThreadPageOptions, UnreadTotal,
+  BanPage,
+  BlockList,
+  ClientEvents,
+  ClientOptions,
+  ConnectionState,
+  ConversationList,
+  Device,
+  Group,
+  Loadable,
+  MemberPage,
+  Observable,
+  Presence,
+  Role,
+  SendOptions,
+  Settings,
+  Timeline,
+  TimelineOptions,
+  User,
+  Identity,
+  KeyBackup,
+  SearchOptions,
+  SearchResult,
+  Verifications,
+  MessageReceipts,
+  MessageUpdate,
+  Thread,
+  ThreadPage,
+  ThreadPageOptions,
+  UnreadTotal,
 } from './types.js'
 import { Verifier } from './verification/verifier.js'
 
 /** Names a stored message. A `Message` is one. */
-export interface MessageRef { conversation: ConversationId; seq: number }
+export interface MessageRef {
+  conversation: ConversationId
+  seq: number
+}
 
 /** Minimum interval between typing indicators, which stay valid somewhat longer. */
 const TYPING_INTERVAL_MS = 3_000
@@ -54,7 +104,9 @@ const PARTIAL_LOOKBACK = 20
  * Creates a client, which connects in the background. With a stored session it needs no network.
  * Otherwise it calls `token` first, and rejects if that or the cluster fails.
  */
-export function createClient(options: ClientOptions): Promise<Client> { return Client.open(options) }
+export function createClient(options: ClientOptions): Promise<Client> {
+  return Client.open(options)
+}
 
 /** One user's chat. Calls reject with a `SynodError`, unless the storage itself fails. */
 export class Client {
@@ -66,11 +118,20 @@ export class Client {
   readonly #push: PushSubscriber
   readonly #source: ViewSource
   readonly #profileCache: ProfileCache
-  readonly #activity = new Activity((event) => { this.#emit('typing', event); this.#changed() }, () => this.#changed())
+  readonly #activity = new Activity(
+    (event) => {
+      this.#emit('typing', event)
+      this.#changed()
+    },
+    () => this.#changed(),
+  )
   readonly #listeners = new Map<keyof ClientEvents, Set<(event: never) => unknown>>()
   readonly #changeListeners = new Set<() => void>()
   /** Calls that wait for the cluster's response, by the id of their message or operation. */
-  readonly #waiting = new Map<string, { resolve(message: Message | undefined): void; reject(error: Error): void }[]>()
+  readonly #waiting = new Map<
+    string,
+    { resolve(message: Message | undefined): void; reject(error: Error): void }[]
+  >()
   readonly #presence = new Map<string, Presence>()
   readonly #watchLists = new Set<{ users: string[] }>()
   #typing: { conversation: ConversationId; sentAt: number } | undefined
@@ -100,15 +161,21 @@ export class Client {
   private constructor({ url, ca, userId, token, storage }: ClientOptions) {
     const origin = parseOrigin(url)
     if (token !== undefined || userId !== undefined) {
-      if (typeof token !== 'function') throw invalid('token', 'must be a function that fetches a token')
+      if (typeof token !== 'function')
+        throw invalid('token', 'must be a function that fetches a token')
       checkName('userId', userId)
     }
-    storage ??= canShare() ? indexedDbStorage(['synod', origin !== location.origin && origin, userId].filter(Boolean).join(' ')) : memoryStorage()
+    storage ??= canShare()
+      ? indexedDbStorage(
+          ['synod', origin !== location.origin && origin, userId].filter(Boolean).join(' '),
+        )
+      : memoryStorage()
     this.#network = createNetwork(ca)
     this.#store = new Store(storage)
     this.#tabs = new Tabs(storage.sharedName, (event) => this.#onTabEvent(event))
     this.#rest = new RestClient(origin, this.#store, {
-      network: this.#network, provider: token && { userId: userId!, token },
+      network: this.#network,
+      provider: token && { userId: userId!, token },
       exclusively: (body) => this.#tabs.exclusively(body),
       onSessionChanged: () => this.#tabs.broadcast({ kind: 'session' }),
     })
@@ -116,9 +183,14 @@ export class Client {
     this.files = new Files(this.#rest, this.#store)
     const client = this
     this.#source = {
-      store: this.#store, activity: this.#activity,
-      get userId() { return client.userId },
-      get isClosed() { return client.#closing !== undefined },
+      store: this.#store,
+      activity: this.#activity,
+      get userId() {
+        return client.userId
+      },
+      get isClosed() {
+        return client.#closing !== undefined
+      },
       onChange: (listener) => {
         this.#changeListeners.add(listener)
         return () => this.#changeListeners.delete(listener)
@@ -129,10 +201,16 @@ export class Client {
     }
     this.conversations = conversationList(this.#source)
     this.#profileCache = new ProfileCache({
-      store: this.#store.profiles, me: () => (this.#closing ? undefined : this.userId), fetch: (user) => this.getUser(user), report: this.#source.report,
+      store: this.#store.profiles,
+      me: () => (this.#closing ? undefined : this.userId),
+      fetch: (user) => this.getUser(user),
+      report: this.#source.report,
     })
     this.profiles = new Profiles({
-      cache: this.#profileCache, store: this.#store.profiles, rest: this.#rest, requireUser: () => this.#requireUser(),
+      cache: this.#profileCache,
+      store: this.#store.profiles,
+      rest: this.#rest,
+      requireUser: () => this.#requireUser(),
       onChanged: (user) => this.#tabs.broadcast({ kind: 'profile', userId: user }),
     })
     this.blocks = new LiveQuery<BlockList>(this.#source, { users: [], loading: true }, async () => {
@@ -140,13 +218,23 @@ export class Client {
     })
     this.invitations = new Invitations(this.#rest, this.#store, () => this.#syncList())
     this.#verifier = new Verifier({
-      source: this.#source, store: this.#store.contacts, rest: this.#rest, requireUser: () => this.#requireUser(), onChanged: () => this.#tabs.outboxChanged(),
+      source: this.#source,
+      store: this.#store.contacts,
+      rest: this.#rest,
+      requireUser: () => this.#requireUser(),
+      onChanged: () => this.#tabs.outboxChanged(),
     })
     this.identity = this.#verifier.identity
     this.keyBackup = keyBackup({
-      source: this.#source, store: this.#store.backup, rest: this.#rest, requireUser: () => this.#requireUser(),
+      source: this.#source,
+      store: this.#store.backup,
+      rest: this.#rest,
+      requireUser: () => this.#requireUser(),
       onChanged: () => this.#tabs.broadcast({ kind: 'changed', updates: [] }),
-      syncNow: () => { this.#tabs.request({ kind: 'syncBackup' }); this.#tabs.outboxChanged() },
+      syncNow: () => {
+        this.#tabs.request({ kind: 'syncBackup' })
+        this.#tabs.outboxChanged()
+      },
     })
   }
 
@@ -165,21 +253,32 @@ export class Client {
   }
 
   /** The signed-in user; undefined while signed out. */
-  get userId(): string | undefined { return this.#session?.user }
+  get userId(): string | undefined {
+    return this.#session?.user
+  }
 
   /** The user whose data is stored. It outlasts a session that was ended from elsewhere. */
-  get lastUserId(): string | undefined { return this.#lastUserId }
+  get lastUserId(): string | undefined {
+    return this.#lastUserId
+  }
 
   /** Calls `listener` for each event of this type, until the returned function is called. */
-  on<Type extends keyof ClientEvents>(type: Type, listener: (event: ClientEvents[Type]) => unknown): () => void {
+  on<Type extends keyof ClientEvents>(
+    type: Type,
+    listener: (event: ClientEvents[Type]) => unknown,
+  ): () => void {
     const listeners = this.#listeners.get(type) ?? new Set()
     const entry = (event: ClientEvents[Type]) => listener(event)
     this.#listeners.set(type, listeners.add(entry))
-    return () => { listeners.delete(entry) }
+    return () => {
+      listeners.delete(entry)
+    }
   }
 
   /** Reconnects now, instead of after the backoff. */
-  reconnect(): void { this.#tabs.retryNow() }
+  reconnect(): void {
+    this.#tabs.retryNow()
+  }
 
   /** Disconnects and releases every socket and timer. The session and the outbox stay in the storage. */
   close(): Promise<void> {
@@ -229,7 +328,13 @@ export class Client {
    * Deletes the account for good, and then signs out. `password` is needed if the account has one.
    * With `messages: 'erase'`, the user's messages and files are deleted for everybody.
    */
-  async deleteAccount({ password, messages }: { password?: string; messages: 'keep' | 'erase' }): Promise<void> {
+  async deleteAccount({
+    password,
+    messages,
+  }: {
+    password?: string
+    messages: 'keep' | 'erase'
+  }): Promise<void> {
     await this.#rest.call('DELETE', '/v1/users/me', { password, messages })
     await this.signOut()
   }
@@ -237,41 +342,70 @@ export class Client {
   // Reading
 
   /** Returns a window on the conversation with `peer`. It does nothing until it is subscribed to or loaded. */
-  timeline(peer: Peer, options: TimelineOptions = {}): Timeline { return timeline(this.#source, checkPeer(peer), options) }
+  timeline(peer: Peer, options: TimelineOptions = {}): Timeline {
+    return timeline(this.#source, checkPeer(peer), options)
+  }
 
   /** Returns the thread of the message `root`. It does nothing until it is subscribed to or loaded. */
-  thread(peer: Peer, root: number): Thread { return thread(this.#source, checkPeer(peer), root) }
+  thread(peer: Peer, root: number): Thread {
+    return thread(this.#source, checkPeer(peer), root)
+  }
 
   /** Asks the cluster for a page of the thread of `root`, and stores nothing. Encrypted replies are only in `thread`. */
-  async listThread({ conversation, seq }: MessageRef, page: ThreadPageOptions = {}): Promise<ThreadPage> {
+  async listThread(
+    { conversation, seq }: MessageRef,
+    page: ThreadPageOptions = {},
+  ): Promise<ThreadPage> {
     return this.#rest.thread(conversation, seq, page, this.#requireUser())
   }
 
   /** Fetches the unread totals for an app's badge. They also cover conversations that `conversations` lacks. */
   async unreadTotal(): Promise<UnreadTotal> {
-    const { messages, conversations, capped = false } = await this.#rest.call<Omit<UnreadTotal, 'capped'> & { capped?: boolean }>('GET', '/v1/unread')
+    const {
+      messages,
+      conversations,
+      capped = false,
+    } = await this.#rest.call<Omit<UnreadTotal, 'capped'> & { capped?: boolean }>(
+      'GET',
+      '/v1/unread',
+    )
     return { messages, conversations, capped }
   }
 
   /** Sets the conversation's `pinned`. The user's other devices see it when they next fetch the list, as with `reconnect`. */
-  pin(peer: Peer): Promise<void> { return this.#setFlag(peer, 'pinned', true) }
-  unpin(peer: Peer): Promise<void> { return this.#setFlag(peer, 'pinned', false) }
+  pin(peer: Peer): Promise<void> {
+    return this.#setFlag(peer, 'pinned', true)
+  }
+  unpin(peer: Peer): Promise<void> {
+    return this.#setFlag(peer, 'pinned', false)
+  }
 
   /** Sets the conversation's `archived`, like `pin`. Its messages still count as unread, unless it is also muted. */
-  archive(peer: Peer): Promise<void> { return this.#setFlag(peer, 'archived', true) }
-  unarchive(peer: Peer): Promise<void> { return this.#setFlag(peer, 'archived', false) }
+  archive(peer: Peer): Promise<void> {
+    return this.#setFlag(peer, 'archived', true)
+  }
+  unarchive(peer: Peer): Promise<void> {
+    return this.#setFlag(peer, 'archived', false)
+  }
 
   /** Asks the cluster who has received and read a message of a group. Both lists are empty in any other conversation. */
   async receipts(message: MessageRef): Promise<MessageReceipts> {
-    const { deliveredTo = [], readBy = [] } = await this.#rest.call<Partial<MessageReceipts>>('GET', messagePath(message))
+    const { deliveredTo = [], readBy = [] } = await this.#rest.call<Partial<MessageReceipts>>(
+      'GET',
+      messagePath(message),
+    )
     return { deliveredTo, readBy }
   }
 
   /** Returns the id of the conversation with `peer`, which events and records use. */
-  conversationId(peer: Peer): ConversationId { return deriveConversationId(this.#requireUser(), checkPeer(peer)) }
+  conversationId(peer: Peer): ConversationId {
+    return deriveConversationId(this.#requireUser(), checkPeer(peer))
+  }
 
   /** Marks a message and all before it as read. */
-  markRead({ conversation, seq }: MessageRef): void { this.#tabs.request({ kind: 'read', conversation, seq }) }
+  markRead({ conversation, seq }: MessageRef): void {
+    this.#tabs.request({ kind: 'read', conversation, seq })
+  }
 
   /**
    * For bots: calls `handler` with each unread message of other users, in order within each
@@ -284,7 +418,8 @@ export class Client {
    */
   consume(handler: (message: Message) => unknown): () => void {
     this.#requireUser()
-    if (this.#consumer) throw new SynodError(localProblem('conflict', 'This client already has a consumer.'))
+    if (this.#consumer)
+      throw new SynodError(localProblem('conflict', 'This client already has a consumer.'))
     const consumer = (this.#consumer = new Consumer(this.#source, () => this.#syncList(), handler))
     return () => {
       consumer.stop()
@@ -298,20 +433,29 @@ export class Client {
   }
 
   /** Returns the decrypted contents of one of a message's `uris`; see `Files.download`. */
-  download(uri: string, options?: DownloadOptions): Promise<Blob> { return this.files.download(uri, options) }
+  download(uri: string, options?: DownloadOptions): Promise<Blob> {
+    return this.files.download(uri, options)
+  }
 
   /** Returns the presence of these users, by user id. They are watched while it is subscribed to. */
   presence(users: string[]): Observable<Record<string, Presence | undefined>> {
-    if (users.length > WATCHED_USERS_MAX) throw invalid('users', `must have at most ${WATCHED_USERS_MAX} entries`)
+    if (users.length > WATCHED_USERS_MAX)
+      throw invalid('users', `must have at most ${WATCHED_USERS_MAX} entries`)
     let snapshot: Record<string, Presence | undefined> = {}
-    const getSnapshot = () => (snapshot = shareUnchanged(snapshot, Object.fromEntries(users.map((user) => [user, this.#presence.get(user)]))))
+    const getSnapshot = () =>
+      (snapshot = shareUnchanged(
+        snapshot,
+        Object.fromEntries(users.map((user) => [user, this.#presence.get(user)])),
+      ))
     return {
       getSnapshot,
       subscribe: (listener) => {
         const list = { users }
         this.#watchLists.add(list)
         this.#watch()
-        const off = this.on('presence', ({ user }) => { if (users.includes(user)) listener(getSnapshot()) })
+        const off = this.on('presence', ({ user }) => {
+          if (users.includes(user)) listener(getSnapshot())
+        })
         return () => {
           off()
           if (this.#watchLists.delete(list)) this.#watch()
@@ -329,21 +473,48 @@ export class Client {
    */
   async send(to: Peer, text: string, options: SendOptions = {}): Promise<Message> {
     const messageId = options.messageId ?? generateId()
-    return (await this.#waitFor(messageId, () => this.enqueue(to, text, { ...options, messageId })))!
+    return (await this.#waitFor(messageId, () =>
+      this.enqueue(to, text, { ...options, messageId }),
+    ))!
   }
 
   /** Like `send`, but resolves with the message id as soon as the message is in the outbox. */
-  async enqueue(to: Peer, text: string, { custom, replyTo = 0, thread, files = [], mentions, messageId = generateId() }: SendOptions = {}): Promise<string> {
+  async enqueue(
+    to: Peer,
+    text: string,
+    {
+      custom,
+      replyTo = 0,
+      thread,
+      files = [],
+      mentions,
+      messageId = generateId(),
+    }: SendOptions = {},
+  ): Promise<string> {
     const conversation = this.conversationId(to)
     if (typeof text !== 'string') throw invalid('text', 'must be a string')
-    if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
-    if (!Number.isSafeInteger(replyTo) || replyTo < 0) throw invalid('replyTo', 'must be the seq of a message')
-    if (thread !== undefined && (!Number.isSafeInteger(thread) || thread < 1)) throw invalid('thread', 'must be the seq of a message')
+    if (typeof messageId !== 'string' || !messageId)
+      throw invalid('messageId', 'must be a string that is not empty')
+    if (!Number.isSafeInteger(replyTo) || replyTo < 0)
+      throw invalid('replyTo', 'must be the seq of a message')
+    if (thread !== undefined && (!Number.isSafeInteger(thread) || thread < 1))
+      throw invalid('thread', 'must be the seq of a message')
     const parts = files.map(toOutgoingFile)
-    await this.#store.enqueue({
-      id: messageId, conversation, peer: checkPeer(to), text, custom: copyCustom(custom), replyTo, files: parts, at: Date.now(),
-      mentions: checkMentions(mentions), thread,
-    }, { keepDraft: thread !== undefined })
+    await this.#store.enqueue(
+      {
+        id: messageId,
+        conversation,
+        peer: checkPeer(to),
+        text,
+        custom: copyCustom(custom),
+        replyTo,
+        files: parts,
+        at: Date.now(),
+        mentions: checkMentions(mentions),
+        thread,
+      },
+      { keepDraft: thread !== undefined },
+    )
     this.#tabs.outboxChanged()
     return messageId
   }
@@ -352,14 +523,24 @@ export class Client {
    * Queues a copy of a message's text and files for `to`, labelled for `isForwarded`, and resolves like
    * `enqueue`. If either conversation is encrypted, it first downloads the files, and rejects if that fails.
    */
-  async forward(message: Message, to: Peer, { custom, messageId = generateId(), signal }: ForwardOptions = {}): Promise<string> {
+  async forward(
+    message: Message,
+    to: Peer,
+    { custom, messageId = generateId(), signal }: ForwardOptions = {},
+  ): Promise<string> {
     const [conversation, me] = [this.conversationId(to), this.#requireUser()]
-    if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
+    if (typeof messageId !== 'string' || !messageId)
+      throw invalid('messageId', 'must be a string that is not empty')
     const target = await this.#store.conversation(conversation)
-    const content = await forwardedContent(message, target, copyCustom(custom), (uri) => this.download(uri, { signal }))
+    const content = await forwardedContent(message, target, copyCustom(custom), (uri) =>
+      this.download(uri, { signal }),
+    )
     throwIfAborted(signal)
     if (this.#requireUser() !== me) throw new SynodError(SIGNED_OUT)
-    await this.#store.enqueue({ ...content, id: messageId, conversation, peer: checkPeer(to), replyTo: 0, at: Date.now() }, { keepDraft: true })
+    await this.#store.enqueue(
+      { ...content, id: messageId, conversation, peer: checkPeer(to), replyTo: 0, at: Date.now() },
+      { keepDraft: true },
+    )
     this.#tabs.outboxChanged()
     return messageId
   }
@@ -368,7 +549,11 @@ export class Client {
    * Shows the text to connected members while `chunks` yields it, then sends it as one message. If
    * `chunks` throws, nothing is stored. An encrypted conversation or a channel gets only the final message.
    */
-  async stream(to: Peer, chunks: AsyncIterable<string> | Iterable<string>, options: SendOptions = {}): Promise<Message> {
+  async stream(
+    to: Peer,
+    chunks: AsyncIterable<string> | Iterable<string>,
+    options: SendOptions = {},
+  ): Promise<Message> {
     const id = this.conversationId(to)
     const messageId = options.messageId ?? generateId()
     let [text, shown, isDone] = ['', '', false]
@@ -377,14 +562,19 @@ export class Client {
       while (!isDone && shown !== text) {
         shown = text
         // The next partial, or the message, makes up for one that is lost.
-        if (await this.#allowsPartials(id)) await this.#rest.sendPartial(to, messageId, shown).catch(() => {})
+        if (await this.#allowsPartials(id))
+          await this.#rest.sendPartial(to, messageId, shown).catch(() => {})
         await new Promise((resolve) => setTimeout(resolve, PARTIAL_INTERVAL_MS))
       }
     }
     try {
       for await (const chunk of chunks) {
         text += chunk
-        posting ??= post().catch((error: unknown) => this.#report(error)).finally(() => { posting = undefined })
+        posting ??= post()
+          .catch((error: unknown) => this.#report(error))
+          .finally(() => {
+            posting = undefined
+          })
       }
     } finally {
       isDone = true
@@ -402,35 +592,61 @@ export class Client {
   async discard(messageId: string): Promise<boolean> {
     const message = (await this.#store.outbox()).messages.find((item) => item.id === messageId)
     if (!message || !(await this.#store.discard(messageId))) return false
-    this.#tabs.broadcast({ kind: 'changed', updates: [{ type: 'settled', event: { id: messageId, problem: DISCARDED } }] })
+    this.#tabs.broadcast({
+      kind: 'changed',
+      updates: [{ type: 'settled', event: { id: messageId, problem: DISCARDED } }],
+    })
     this.#tabs.outboxChanged()
     // A partial upload would count against the user's quota for a day.
-    for (const { upload } of message.files) if (upload) void this.#rest.cancelUpload(upload.at).catch(() => {})
+    for (const { upload } of message.files)
+      if (upload) void this.#rest.cancelUpload(upload.at).catch(() => {})
     return true
   }
 
   /** Replaces the text of an own message. Like `delete` and `react`, it is queued and resolves when acknowledged. */
-  edit(message: MessageRef, text: string): Promise<void> { return this.#change(message, 'edit', text) }
+  edit(message: MessageRef, text: string): Promise<void> {
+    return this.#change(message, 'edit', text)
+  }
   /** Deletes a message for all members: an own one, or as a group's owner or admin any. */
-  delete(message: MessageRef): Promise<void> { return this.#change(message, 'delete', '') }
+  delete(message: MessageRef): Promise<void> {
+    return this.#change(message, 'delete', '')
+  }
   /** Sets this user's one reaction to a message; `null` removes it. */
-  react(message: MessageRef, reaction: string | null): Promise<void> { return this.#change(message, 'react', reaction ?? '') }
+  react(message: MessageRef, reaction: string | null): Promise<void> {
+    return this.#change(message, 'react', reaction ?? '')
+  }
 
   /**
    * Replaces the text, `custom` or `mentions` of an own message. Unlike `edit`, it is not queued, and
    * rejects while offline. In an encrypted conversation it sends nothing, and rejects with `encrypted_only`.
    */
-  async updateMessage(message: MessageRef, { text, custom, mentions }: MessageUpdate): Promise<void> {
-    const body = { messageText: text, custom: custom && copyCustom(custom), mentions: mentions === undefined ? undefined : (checkMentions(mentions ?? []) ?? []) }
+  async updateMessage(
+    message: MessageRef,
+    { text, custom, mentions }: MessageUpdate,
+  ): Promise<void> {
+    const body = {
+      messageText: text,
+      custom: custom && copyCustom(custom),
+      mentions: mentions === undefined ? undefined : (checkMentions(mentions ?? []) ?? []),
+    }
     const row = await this.#store.conversation(message.conversation)
     if (!row) throw invalid('message', 'must be a stored message')
-    if (row.encrypted || row.encryptionRequested) throw new SynodError(localProblem('encrypted_only', 'In an encrypted conversation only the text can change. Use `edit`.'))
+    if (row.encrypted || row.encryptionRequested)
+      throw new SynodError(
+        localProblem(
+          'encrypted_only',
+          'In an encrypted conversation only the text can change. Use `edit`.',
+        ),
+      )
     await this.#rest.call('PATCH', messagePath(message), body)
   }
 
   /** Removes another user's reaction. Needs a group's owner or admin. In an encrypted conversation the cluster has no reactions to remove. */
   async removeReaction(message: MessageRef, userId: string): Promise<void> {
-    await this.#rest.call('DELETE', `${messagePath(message)}/reactions/${pathSegment('userId', userId)}`)
+    await this.#rest.call(
+      'DELETE',
+      `${messagePath(message)}/reactions/${pathSegment('userId', userId)}`,
+    )
   }
 
   /**
@@ -444,7 +660,12 @@ export class Client {
     if (typing ? Date.now() - sentAt < TYPING_INTERVAL_MS : sentAt === 0) return
     this.#typing = typing ? { conversation, sentAt: Date.now() } : undefined
     this.#tabs.request({ kind: 'typing', conversation, on: typing })
-    if (typing) this.#isChannel(conversation).then((isChannel) => { if (isChannel) throw notInChannel('typing indicators') }).catch((error: unknown) => this.#report(error))
+    if (typing)
+      this.#isChannel(conversation)
+        .then((isChannel) => {
+          if (isChannel) throw notInChannel('typing indicators')
+        })
+        .catch((error: unknown) => this.#report(error))
   }
 
   /** Stores the conversation's `draft` on this device. Sending a message clears it. */
@@ -461,7 +682,9 @@ export class Client {
    * receives do not suppress push notifications. By default, and after `undefined`, a page is in the
    * background while it is hidden, and any other client never is.
    */
-  setBackground(background: boolean | undefined): void { this.#tabs.setBackground(background === undefined ? undefined : Boolean(background)) }
+  setBackground(background: boolean | undefined): void {
+    this.#tabs.setBackground(background === undefined ? undefined : Boolean(background))
+  }
 
   /**
    * Subscribes a `ServiceWorkerRegistration` with an active worker to Web Push, and registers it for
@@ -469,17 +692,27 @@ export class Client {
    * with `push_denied` without the permission for notifications, and with `push_unavailable` if the
    * browser has no working push service.
    */
-  enablePush(registration: PushWorker): Promise<void> { return this.#push.enable(registration) }
+  enablePush(registration: PushWorker): Promise<void> {
+    return this.#push.enable(registration)
+  }
   /** Unsubscribes, and removes this device's Web Push registration. */
-  disablePush(registration: PushWorker): Promise<void> { return this.#push.disable(registration) }
+  disablePush(registration: PushWorker): Promise<void> {
+    return this.#push.disable(registration)
+  }
   /** Returns whether the browser is subscribed and the cluster has a Web Push registration for this device. */
-  isPushEnabled(registration: PushWorker): Promise<boolean> { return this.#push.isEnabled(registration) }
+  isPushEnabled(registration: PushWorker): Promise<boolean> {
+    return this.#push.isEnabled(registration)
+  }
 
   // Safety
 
   /** Stops a user from writing to this user, adding them to groups and seeing their presence. */
-  block(userId: string): Promise<void> { return this.#setBlocked(userId, true) }
-  unblock(userId: string): Promise<void> { return this.#setBlocked(userId, false) }
+  block(userId: string): Promise<void> {
+    return this.#setBlocked(userId, true)
+  }
+  unblock(userId: string): Promise<void> {
+    return this.#setBlocked(userId, false)
+  }
 
   /** Fetches the ids of the blocked users, and updates `blocks`. */
   async blockedUsers(): Promise<string[]> {
@@ -491,12 +724,24 @@ export class Client {
   }
 
   /** Stops push notifications for a conversation, and sets its `muted`. */
-  mute(peer: Peer): Promise<void> { return this.#setFlag(peer, 'muted', true) }
-  unmute(peer: Peer): Promise<void> { return this.#setFlag(peer, 'muted', false) }
+  mute(peer: Peer): Promise<void> {
+    return this.#setFlag(peer, 'muted', true)
+  }
+  unmute(peer: Peer): Promise<void> {
+    return this.#setFlag(peer, 'muted', false)
+  }
 
   /** Reports a message to the application's moderators. Of an encrypted one they can read only the `text` that is passed here. */
-  async report({ conversation, seq }: MessageRef, reason: string, { text }: { text?: string } = {}): Promise<void> {
-    await this.#rest.call('POST', '/v1/reports', { canonicalId: `${conversation}-${seq}`, reason, messageText: text })
+  async report(
+    { conversation, seq }: MessageRef,
+    reason: string,
+    { text }: { text?: string } = {},
+  ): Promise<void> {
+    await this.#rest.call('POST', '/v1/reports', {
+      canonicalId: `${conversation}-${seq}`,
+      reason,
+      messageText: text,
+    })
   }
 
   /**
@@ -505,7 +750,8 @@ export class Client {
    */
   async setRetention(peer: Peer, seconds: number): Promise<void> {
     const id = this.conversationId(peer)
-    if (!Number.isSafeInteger(seconds) || seconds < 0) throw invalid('seconds', 'must be a whole number that is not negative')
+    if (!Number.isSafeInteger(seconds) || seconds < 0)
+      throw invalid('seconds', 'must be a whole number that is not negative')
     await this.#rest.call('PUT', `/v1/conversations/${id}/retention`, { seconds: seconds || null })
     await this.#store.update(id, { retention: seconds || undefined })
     this.#tabs.broadcast({ kind: 'changed', updates: [] })
@@ -514,17 +760,30 @@ export class Client {
   // Groups and channels
 
   /** Creates a group that this user owns. The `name` of the result is the group's id. */
-  createGroup(name: string, members: string[], { custom }: { custom?: CustomData } = {}): Promise<Peer> { return this.#create('group', name, members, custom) }
+  createGroup(
+    name: string,
+    members: string[],
+    { custom }: { custom?: CustomData } = {},
+  ): Promise<Peer> {
+    return this.#create('group', name, members, custom)
+  }
 
   /**
    * Creates a channel that this user owns, with up to 1,000 other members; `addMembers` adds more.
    * Only its owners and admins post. The calls for groups also apply to channels.
    */
-  createChannel(name: string, members: string[] = [], { custom }: { custom?: CustomData } = {}): Promise<Peer> { return this.#create('channel', name, members, custom) }
+  createChannel(
+    name: string,
+    members: string[] = [],
+    { custom }: { custom?: CustomData } = {},
+  ): Promise<Peer> {
+    return this.#create('channel', name, members, custom)
+  }
 
   /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
   async addMembers(groupId: string, members: string[]): Promise<void> {
-    for (const batch of memberBatches(members)) await this.#rest.call('POST', `${groupPath(groupId)}/members`, { members: batch })
+    for (const batch of memberBatches(members))
+      await this.#rest.call('POST', `${groupPath(groupId)}/members`, { members: batch })
     await this.#refreshMemberCount(groupId)
   }
 
@@ -549,8 +808,12 @@ export class Client {
     return found
   }
 
-  async renameGroup(groupId: string, name: string): Promise<void> { await this.#rest.call('PATCH', groupPath(groupId), { name }) }
-  async setRole(groupId: string, userId: string, role: Role): Promise<void> { await this.#rest.call('PUT', memberPath(groupId, userId), { role }) }
+  async renameGroup(groupId: string, name: string): Promise<void> {
+    await this.#rest.call('PATCH', groupPath(groupId), { name })
+  }
+  async setRole(groupId: string, userId: string, role: Role): Promise<void> {
+    await this.#rest.call('PUT', memberPath(groupId, userId), { role })
+  }
 
   async leaveGroup(groupId: string): Promise<void> {
     await this.removeMember(groupId, this.#requireUser())
@@ -570,22 +833,37 @@ export class Client {
   }
 
   /** Lifts a ban. The user does not become a member again. */
-  async unban(groupId: string, userId: string): Promise<void> { await this.#rest.call('DELETE', banPath(groupId, userId)) }
+  async unban(groupId: string, userId: string): Promise<void> {
+    await this.#rest.call('DELETE', banPath(groupId, userId))
+  }
 
   /** Returns up to `limit` banned users (at most 100) after the user `after`. */
   async listBans(groupId: string, page: PageOptions = {}): Promise<BanPage> {
     const path = `${groupPath(groupId)}/bans?${pageQuery(page)}`
-    const { bans, next } = await this.#rest.call<{ bans: { userId: string }[]; next: string | null }>('GET', path)
+    const { bans, next } = await this.#rest.call<{
+      bans: { userId: string }[]
+      next: string | null
+    }>('GET', path)
     return { users: bans.map(({ userId }) => userId), next }
   }
 
   // Users and devices
 
-  async getUser(userId: string): Promise<User> { return this.#rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`) }
-  getSettings(): Promise<Settings> { return this.#rest.call('GET', '/v1/users/me/settings') }
-  updateSettings(settings: Partial<Settings>): Promise<Settings> { return this.#rest.call('PUT', '/v1/users/me/settings', settings) }
-  listDevices(): Promise<Device[]> { return this.#rest.devices() }
-  async signOutDevice(deviceId: string): Promise<void> { await this.#rest.call('DELETE', `/v1/sessions/${pathSegment('deviceId', deviceId)}`) }
+  async getUser(userId: string): Promise<User> {
+    return this.#rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`)
+  }
+  getSettings(): Promise<Settings> {
+    return this.#rest.call('GET', '/v1/users/me/settings')
+  }
+  updateSettings(settings: Partial<Settings>): Promise<Settings> {
+    return this.#rest.call('PUT', '/v1/users/me/settings', settings)
+  }
+  listDevices(): Promise<Device[]> {
+    return this.#rest.devices()
+  }
+  async signOutDevice(deviceId: string): Promise<void> {
+    await this.#rest.call('DELETE', `/v1/sessions/${pathSegment('deviceId', deviceId)}`)
+  }
 
   // End-to-end encryption
 
@@ -623,7 +901,8 @@ export class Client {
    */
   async verify(peer: Peer, safetyNumber: string, member?: string): Promise<void> {
     const user = checkPeer(peer).kind === 'direct' ? peer.name : member
-    if (user === undefined || user === this.#requireUser()) throw invalid('member', 'must be another member')
+    if (user === undefined || user === this.#requireUser())
+      throw invalid('member', 'must be another member')
     checkName('member', user)
     if (typeof safetyNumber !== 'string') throw invalid('safetyNumber', 'must be a string')
     await this.#verifier.verify(user, safetyNumber)
@@ -633,7 +912,8 @@ export class Client {
   async unverify(userId: string): Promise<void> {
     const me = this.#requireUser()
     checkName('userId', userId)
-    if (userId === me) throw invalid('userId', 'must be another user; approve or sign out a device of your own')
+    if (userId === me)
+      throw invalid('userId', 'must be another user; approve or sign out a device of your own')
     await this.#store.contacts.setVerification(me, userId, [], Date.now())
     this.#tabs.outboxChanged()
   }
@@ -647,11 +927,18 @@ export class Client {
   /** Returns the verification state of each other member of an encrypted conversation. */
   verifications(peer: Peer): Loadable<Verifications> {
     const checked = checkPeer(peer)
-    return new LiveQuery<Verifications>(this.#source, { members: [], verified: false, loading: true }, async () => {
-      const me = this.userId
-      if (!me) return { members: [], verified: false, loading: false }
-      return { ...(await this.#store.contacts.verifications(deriveConversationId(me, checked))), loading: false }
-    })
+    return new LiveQuery<Verifications>(
+      this.#source,
+      { members: [], verified: false, loading: true },
+      async () => {
+        const me = this.userId
+        if (!me) return { members: [], verified: false, loading: false }
+        return {
+          ...(await this.#store.contacts.verifications(deriveConversationId(me, checked))),
+          loading: false,
+        }
+      },
+    )
   }
 
   #requireUser(): string {
@@ -660,23 +947,48 @@ export class Client {
     return this.#session.user
   }
 
-  async #create(kind: Group['kind'], name: string, members: string[], custom: CustomData | undefined): Promise<Peer> {
-    const { groupId, conversationId } = await this.#rest.call<Group>('POST', '/v1/groups', { kind, name, members, custom })
+  async #create(
+    kind: Group['kind'],
+    name: string,
+    members: string[],
+    custom: CustomData | undefined,
+  ): Promise<Peer> {
+    const { groupId, conversationId } = await this.#rest.call<Group>('POST', '/v1/groups', {
+      kind,
+      name,
+      members,
+      custom,
+    })
     const [peer, memberCount] = [group(groupId), members.length + 1]
-    await this.#store.addGroup({ ...newConversation(conversationId, peer), kind, title: name, memberCount, at: Date.now() })
+    await this.#store.addGroup({
+      ...newConversation(conversationId, peer),
+      kind,
+      title: name,
+      memberCount,
+      at: Date.now(),
+    })
     await this.#store.saveRole(conversationId, { role: 'owner', name, memberCount }, 0)
     this.#tabs.outboxChanged()
     return peer
   }
 
   async #markLeft(groupId: string): Promise<void> {
-    await this.#store.update(this.conversationId(group(groupId)), { left: true, role: undefined, roleAsOf: undefined })
+    await this.#store.update(this.conversationId(group(groupId)), {
+      left: true,
+      role: undefined,
+      roleAsOf: undefined,
+    })
     this.#tabs.outboxChanged()
   }
 
   async #setBlocked(userId: string, isBlocked: boolean): Promise<void> {
-    await this.#rest.call(isBlocked ? 'PUT' : 'DELETE', `/v1/blocks/${pathSegment('userId', userId)}`)
-    await this.#updateBlocked((users) => [...users.filter((other) => other !== userId), ...(isBlocked ? [userId] : [])].sort())
+    await this.#rest.call(
+      isBlocked ? 'PUT' : 'DELETE',
+      `/v1/blocks/${pathSegment('userId', userId)}`,
+    )
+    await this.#updateBlocked((users) =>
+      [...users.filter((other) => other !== userId), ...(isBlocked ? [userId] : [])].sort(),
+    )
   }
 
   async #updateBlocked(modify: (users: string[]) => string[]): Promise<void> {
@@ -684,17 +996,25 @@ export class Client {
     this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
-  async #isChannel(id: ConversationId): Promise<boolean> { return (await this.#store.conversation(id))?.kind === 'channel' }
+  async #isChannel(id: ConversationId): Promise<boolean> {
+    return (await this.#store.conversation(id))?.kind === 'channel'
+  }
 
   /** No frame reports that a channel's members changed. If this fetch fails, the next one corrects the count. */
   async #refreshMemberCount(groupId: string): Promise<void> {
-    if (await this.#isChannel(this.conversationId(group(groupId)))) await this.#syncList().catch(() => {})
+    if (await this.#isChannel(this.conversationId(group(groupId))))
+      await this.#syncList().catch(() => {})
   }
 
-  async #change({ conversation, seq }: MessageRef, kind: MessageOpKind, text: string): Promise<void> {
+  async #change(
+    { conversation, seq }: MessageRef,
+    kind: MessageOpKind,
+    text: string,
+  ): Promise<void> {
     this.#requireUser()
     // What is queued must be possible to encode, or it would block the outbox.
-    if (!/^[0-9a-f]{32}$/.test(conversation) || !Number.isSafeInteger(seq) || seq < 1) throw invalid('message', 'must be a stored message')
+    if (!/^[0-9a-f]{32}$/.test(conversation) || !Number.isSafeInteger(seq) || seq < 1)
+      throw invalid('message', 'must be a stored message')
     if (typeof text !== 'string') throw invalid('text', 'must be a string')
     const id = generateId()
     await this.#waitFor(id, async () => {
@@ -718,7 +1038,15 @@ export class Client {
   }
 
   /** Returns whether a call was waiting. */
-  #settle({ id, message, problem }: { id: string; message?: Message | undefined; problem?: Problem | undefined }): boolean {
+  #settle({
+    id,
+    message,
+    problem,
+  }: {
+    id: string
+    message?: Message | undefined
+    problem?: Problem | undefined
+  }): boolean {
     for (const { resolve, reject } of this.#waiting.get(id) ?? []) {
       if (problem) reject(new SynodError(problem))
       else resolve(message)
@@ -735,36 +1063,56 @@ export class Client {
 
   async #syncList(): Promise<void> {
     const { all, complete } = await this.#rest.conversations(this.#requireUser())
-    this.#tabs.broadcast({ kind: 'changed', updates: await this.#store.mergeList(all, complete, Date.now()) })
+    this.#tabs.broadcast({
+      kind: 'changed',
+      updates: await this.#store.mergeList(all, complete, Date.now()),
+    })
   }
 
   /** A partial is plaintext, so the conversation must be known not to be encrypted. A channel refuses partials. */
   async #allowsPartials(id: ConversationId): Promise<boolean> {
     const row = await this.#store.conversation(id)
-    return row !== undefined && row.kind !== 'channel' && (row.listed === true || row.last > 0) && !row.encrypted && !row.encryptionRequested
+    return (
+      row !== undefined &&
+      row.kind !== 'channel' &&
+      (row.listed === true || row.last > 0) &&
+      !row.encrypted &&
+      !row.encryptionRequested
+    )
   }
 
-  #watch(): void { this.#tabs.watch([...new Set([...this.#watchLists].flatMap(({ users }) => users))]) }
+  #watch(): void {
+    this.#tabs.watch([...new Set([...this.#watchLists].flatMap(({ users }) => users))])
+  }
 
   async #reloadSession(): Promise<void> {
-    const [session, owner, { messages }] = await Promise.all([this.#store.session(), this.#store.owner(), this.#store.outbox()])
+    const [session, owner, { messages }] = await Promise.all([
+      this.#store.session(),
+      this.#store.owner(),
+      this.#store.outbox(),
+    ])
     if (this.#closing) return
     const previous = this.#session
     this.#session = session
     this.#lastUserId = owner
     if (session?.device !== previous?.device || session?.user !== previous?.user) {
-      this.#tabs.elect(session && (() => new Engine(session, this.#store, this.#rest, this.#network, {
-        onStoreChanged: (updates) => this.#tabs.broadcast({ kind: 'changed', updates }),
-        onLiveEvent: (update) => this.#tabs.broadcast({ kind: 'live', update }),
-        onError: (error) => this.#report(error),
-      })))
+      this.#tabs.elect(
+        session &&
+          (() =>
+            new Engine(session, this.#store, this.#rest, this.#network, {
+              onStoreChanged: (updates) => this.#tabs.broadcast({ kind: 'changed', updates }),
+              onLiveEvent: (update) => this.#tabs.broadcast({ kind: 'live', update }),
+              onError: (error) => this.#report(error),
+            })),
+      )
       this.#setConnection({ status: session ? 'connecting' : 'offline' })
       if (session) this.#push.renew(session).catch((error: unknown) => this.#report(error))
       // A new device does not repeat what its predecessor may have sent.
       for (const { id, failed } of messages) if (failed) this.#settle({ id, problem: failed })
     }
     if (session?.user !== previous?.user) {
-      for (const id of this.#waiting.keys()) this.#settle({ id, problem: { ...SIGNED_OUT, unknown: true } })
+      for (const id of this.#waiting.keys())
+        this.#settle({ id, problem: { ...SIGNED_OUT, unknown: true } })
       this.#activity.clear()
       this.#presence.clear()
       this.#profileCache.reset()
@@ -775,9 +1123,11 @@ export class Client {
 
   #onTabEvent(event: TabEvent): void {
     if (!this.#isOpen) return
-    if (event.kind === 'session') this.#reloadSession().catch((error: unknown) => this.#report(error))
+    if (event.kind === 'session')
+      this.#reloadSession().catch((error: unknown) => this.#report(error))
     else if (event.kind === 'profile') this.#profileCache.reload(event.userId)
-    else if (event.kind === 'live') this.#onLiveEvent(event.update).catch((error: unknown) => this.#report(error))
+    else if (event.kind === 'live')
+      this.#onLiveEvent(event.update).catch((error: unknown) => this.#report(error))
     else {
       for (const update of event.updates) this.#onUpdate(update)
       this.#changed()
@@ -787,7 +1137,8 @@ export class Client {
   #onUpdate(update: StoreUpdate): void {
     if (update.type === 'settled') {
       const { message, problem } = update.event
-      if (!this.#settle(update.event) && problem && update.event.isOperation) this.#report(new SynodError(problem))
+      if (!this.#settle(update.event) && problem && update.event.isOperation)
+        this.#report(new SynodError(problem))
       if (message) this.#emit('sent', { message })
       return
     }
@@ -802,8 +1153,16 @@ export class Client {
       case 'connection':
         // REST calls of all tabs follow the connection, since the first node may be gone.
         this.#rest.baseUrl = update.origin ?? this.#rest.origin
-        if (update.state === 'off') return this.#setConnection({ status: 'offline', error: update.problem && new SynodError(update.problem) })
-        this.#setConnection({ status: 'online', transport: update.transport, error: update.problem && new SynodError(update.problem) })
+        if (update.state === 'off')
+          return this.#setConnection({
+            status: 'offline',
+            error: update.problem && new SynodError(update.problem),
+          })
+        this.#setConnection({
+          status: 'online',
+          transport: update.transport,
+          error: update.problem && new SynodError(update.problem),
+        })
         // The leader may be new, and requests made while offline were dropped.
         this.#watch()
         this.#profileCache.retryNow()
@@ -814,13 +1173,28 @@ export class Client {
           this.#emit('presence', presence)
         }
         return
-      case 'progress': return this.#emit('progress', update.progress)
-      case 'typing': return update.user === this.userId ? undefined : this.#activity.setTyping(update.conversation, update.user, update.on)
+      case 'progress':
+        return this.#emit('progress', update.progress)
+      case 'typing':
+        return update.user === this.userId
+          ? undefined
+          : this.#activity.setTyping(update.conversation, update.user, update.on)
       case 'partial': {
         const { partial } = update
-        const [row, latest] = await Promise.all([this.#store.conversation(partial.conversation), this.#store.latestMessages(partial.conversation, PARTIAL_LOOKBACK)])
+        const [row, latest] = await Promise.all([
+          this.#store.conversation(partial.conversation),
+          this.#store.latestMessages(partial.conversation, PARTIAL_LOOKBACK),
+        ])
         // Nothing authenticates a partial, so an encrypted conversation shows none.
-        if (this.#closing || row?.encrypted || row?.encryptionRequested || latest.some(({ sender, messageId }) => sender === partial.sender && messageId === partial.messageId)) return
+        if (
+          this.#closing ||
+          row?.encrypted ||
+          row?.encryptionRequested ||
+          latest.some(
+            ({ sender, messageId }) => sender === partial.sender && messageId === partial.messageId,
+          )
+        )
+          return
         this.#activity.setPartial(partial)
         this.#emit('partial', partial)
         return this.#changed()
@@ -830,23 +1204,33 @@ export class Client {
 
   #setConnection(state: ConnectionState): void {
     const { status, transport, error } = this.#connection
-    if (state.status === status && state.transport === transport && state.error?.code === error?.code) return
+    if (
+      state.status === status &&
+      state.transport === transport &&
+      state.error?.code === error?.code
+    )
+      return
     this.#connection = state
     this.#emit('connection', state)
   }
 
-  #changed(): void { for (const listener of [...this.#changeListeners]) listener() }
+  #changed(): void {
+    for (const listener of [...this.#changeListeners]) listener()
+  }
 
   /** A listener that throws or rejects disturbs neither the client nor the other listeners. */
   #emit<Type extends keyof ClientEvents>(type: Type, event: ClientEvents[Type]): void {
     for (const listener of [...(this.#listeners.get(type) ?? [])]) {
-      (async () => listener(event as never))().catch((error: unknown) => (type === 'error' ? console.error('synod:', error) : this.#report(error)))
+      ;(async () => listener(event as never))().catch((error: unknown) =>
+        type === 'error' ? console.error('synod:', error) : this.#report(error),
+      )
     }
   }
 
   #report(error: unknown): void {
     if (this.#closing) return
-    if (this.#listeners.get('error')?.size) this.#emit('error', error instanceof Error ? error : new Error(String(error)))
+    if (this.#listeners.get('error')?.size)
+      this.#emit('error', error instanceof Error ? error : new Error(String(error)))
     else console.error('synod:', error)
   }
 }
@@ -855,16 +1239,28 @@ const DISCARDED = localProblem('discarded', 'The message was discarded before it
 
 const FLAG_PATHS: Record<ListFlag, string> = { muted: 'mute', pinned: 'pin', archived: 'archive' }
 
-function messagePath({ conversation, seq }: MessageRef): string { return `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}` }
+function messagePath({ conversation, seq }: MessageRef): string {
+  return `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}`
+}
 
-function memberPath(groupId: string, userId: string): string { return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}` }
+function memberPath(groupId: string, userId: string): string {
+  return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}`
+}
 
-function banPath(groupId: string, userId: string): string { return `${groupPath(groupId)}/bans/${pathSegment('userId', userId)}` }
+function banPath(groupId: string, userId: string): string {
+  return `${groupPath(groupId)}/bans/${pathSegment('userId', userId)}`
+}
 
-interface PageOptions { after?: string | null | undefined; limit?: number }
+interface PageOptions {
+  after?: string | null | undefined
+  limit?: number
+}
 
 function pageQuery({ after, limit }: PageOptions): URLSearchParams {
-  return new URLSearchParams({ ...(after && { after }), ...(limit !== undefined && { limit: String(limit) }) })
+  return new URLSearchParams({
+    ...(after && { after }),
+    ...(limit !== undefined && { limit: String(limit) }),
+  })
 }
 
 /** Returns the data as its recipients will read it. */

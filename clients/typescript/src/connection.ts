@@ -14,7 +14,10 @@ export interface Connection {
 }
 
 /** A node's WebTransport URL, with the SHA-256 hashes of self-signed certificates to accept. */
-export interface WebTransportInfo { url: string; certificateHashes: string[] }
+export interface WebTransportInfo {
+  url: string
+  certificateHashes: string[]
+}
 /** Fetches a node's WebTransport info; undefined if it offers none. */
 export type WebTransportLookup = (origin: string) => Promise<WebTransportInfo | undefined>
 
@@ -30,8 +33,18 @@ const NODE_HEAD_START_MS = 2_000
 const CONNECT_TIMEOUT_MS = 6_000
 
 /** Connects to the first origin that responds, over whichever transport opens first. */
-export function connect(origins: string[], lookup: WebTransportLookup, network: Network): Promise<Connection> {
-  const nodes = origins.map((origin) => () => raceStaggered([() => openWebTransport(origin, lookup), () => openWebSocket(origin, network)], HEAD_START_MS))
+export function connect(
+  origins: string[],
+  lookup: WebTransportLookup,
+  network: Network,
+): Promise<Connection> {
+  const nodes = origins.map(
+    (origin) => () =>
+      raceStaggered(
+        [() => openWebTransport(origin, lookup), () => openWebSocket(origin, network)],
+        HEAD_START_MS,
+      ),
+  )
   return raceStaggered(nodes, NODE_HEAD_START_MS)
 }
 
@@ -39,7 +52,10 @@ export function connect(origins: string[], lookup: WebTransportLookup, network: 
  * Starts each attempt when the previous one has failed or used its head start. Resolves with the
  * first success and closes later ones.
  */
-export function raceStaggered<T extends { close(): void }>(attempts: (() => Promise<T>)[], headStartMs: number): Promise<T> {
+export function raceStaggered<T extends { close(): void }>(
+  attempts: (() => Promise<T>)[],
+  headStartMs: number,
+): Promise<T> {
   return new Promise((resolve, reject) => {
     let started = 0
     let failed = 0
@@ -49,19 +65,24 @@ export function raceStaggered<T extends { close(): void }>(attempts: (() => Prom
       if (won || !attempt) return
       started += 1
       const position = started
-      const next = () => { if (position === started) startNext() }
+      const next = () => {
+        if (position === started) startNext()
+      }
       const timer = setTimeout(next, headStartMs)
-      attempt().then((opened) => {
-        clearTimeout(timer)
-        if (won) return opened.close()
-        won = true
-        resolve(opened)
-      }, (error: unknown) => {
-        clearTimeout(timer)
-        failed += 1
-        if (failed === attempts.length) reject(error)
-        else next()
-      })
+      attempt().then(
+        (opened) => {
+          clearTimeout(timer)
+          if (won) return opened.close()
+          won = true
+          resolve(opened)
+        },
+        (error: unknown) => {
+          clearTimeout(timer)
+          failed += 1
+          if (failed === attempts.length) reject(error)
+          else next()
+        },
+      )
     }
     startNext()
   })
@@ -72,22 +93,31 @@ async function openWebTransport(origin: string, lookup: WebTransportLookup): Pro
   const info = await lookup(origin)
   if (!info) throw new Error('this node has no WebTransport')
   const serverCertificateHashes = info.certificateHashes.map((hash) => ({
-    algorithm: 'sha-256', value: Uint8Array.from(atob(hash), (char) => char.charCodeAt(0)),
+    algorithm: 'sha-256',
+    value: Uint8Array.from(atob(hash), (char) => char.charCodeAt(0)),
   }))
-  const session = new WebTransport(info.url, serverCertificateHashes.length > 0 ? { serverCertificateHashes } : {})
+  const session = new WebTransport(
+    info.url,
+    serverCertificateHashes.length > 0 ? { serverCertificateHashes } : {},
+  )
   session.closed.catch(() => {}) // Reported through `onClose` below.
   const timer = setTimeout(() => session.close(), CONNECT_TIMEOUT_MS)
   await session.ready.finally(() => clearTimeout(timer))
   const stream = await session.createBidirectionalStream()
   const writer = stream.writable.getWriter()
   const conn: Connection = {
-    transport: 'webtransport', origin,
+    transport: 'webtransport',
+    origin,
     send: (frame) => void writer.write(withLengthPrefix(encode(frame))).catch(() => {}),
     close: () => session.close(),
-    onFrame: () => {}, onClose: () => {},
+    onFrame: () => {},
+    onClose: () => {},
   }
   void readFrames(stream.readable, conn)
-  session.closed.then((info) => conn.onClose(info.closeCode ?? 0), () => conn.onClose(0))
+  session.closed.then(
+    (info) => conn.onClose(info.closeCode ?? 0),
+    () => conn.onClose(0),
+  )
   return conn
 }
 
@@ -116,7 +146,8 @@ export class FrameSplitter {
       this.#filled = 0
       if (this.#target === this.#prefix) {
         const length = new DataView(this.#prefix.buffer).getUint32(0)
-        if (length > FRAME_BYTES_MAX) throw new RangeError(`frame of ${length} bytes exceeds the limit`)
+        if (length > FRAME_BYTES_MAX)
+          throw new RangeError(`frame of ${length} bytes exceeds the limit`)
         this.#target = new Uint8Array(length)
       } else {
         const frame = this.#target
@@ -148,12 +179,19 @@ function openWebSocket(origin: string, network: Network): Promise<Connection> {
     socket.binaryType = 'arraybuffer'
     const timer = setTimeout(() => socket.close(), CONNECT_TIMEOUT_MS)
     const conn: Connection = {
-      transport: 'websocket', origin,
-      send: (frame) => { if (socket.readyState === socket.OPEN) socket.send(encode(frame)) },
+      transport: 'websocket',
+      origin,
+      send: (frame) => {
+        if (socket.readyState === socket.OPEN) socket.send(encode(frame))
+      },
       close: () => socket.close(),
-      onFrame: () => {}, onClose: () => {},
+      onFrame: () => {},
+      onClose: () => {},
     }
-    socket.onopen = () => { clearTimeout(timer); resolve(conn) }
+    socket.onopen = () => {
+      clearTimeout(timer)
+      resolve(conn)
+    }
     socket.onmessage = ({ data }) => {
       try {
         if (typeof data === 'string') throw new TypeError('the frame is not binary')

@@ -23,7 +23,10 @@ export class Consumer {
   readonly #handled = new Map<ConversationId, number>()
   /** Conversations that wait for a delivery after this sequence number. */
   readonly #awaitingDelivery = new Map<ConversationId, number>()
-  readonly #backoffs = new Map<ConversationId, { attempts: number; timer: ReturnType<typeof setTimeout> | undefined }>()
+  readonly #backoffs = new Map<
+    ConversationId,
+    { attempts: number; timer: ReturnType<typeof setTimeout> | undefined }
+  >()
   readonly #unsubscribe: () => void
   /** The conversation list, which has the read cursors, was fetched since this consumer started. */
   #isSynced = false
@@ -32,7 +35,11 @@ export class Consumer {
   #isDirty = false
   #isStopped = false
 
-  constructor(private readonly source: ViewSource, private readonly syncList: () => Promise<void>, private readonly handler: (message: Message) => unknown) {
+  constructor(
+    private readonly source: ViewSource,
+    private readonly syncList: () => Promise<void>,
+    private readonly handler: (message: Message) => unknown,
+  ) {
     this.#unsubscribe = source.onChange(() => void this.#scan())
     void this.#scan()
   }
@@ -50,17 +57,31 @@ export class Consumer {
     this.#isScanning = true
     while (this.#isDirty && !this.#isStopped && this.source.userId) {
       this.#isDirty = false
-      const rows = await this.source.store.conversations().catch((error: unknown) => this.source.report(error))
+      const rows = await this.source.store
+        .conversations()
+        .catch((error: unknown) => this.source.report(error))
       for (const row of rows?.sort((a, b) => a.at - b.at) ?? []) {
-        const isBusy = this.#running.has(row.id) || this.#backoffs.get(row.id)?.timer !== undefined || this.#awaitingDelivery.get(row.id) === (row.announced ?? 0)
-        if (!isBusy && row.read >= (this.#handled.get(row.id) ?? Infinity)) this.#handled.delete(row.id)
-        if (!isBusy && !row.left && row.last > this.#offset(row) && this.#running.size < CONCURRENCY_MAX) void this.#run(row.id)
+        const isBusy =
+          this.#running.has(row.id) ||
+          this.#backoffs.get(row.id)?.timer !== undefined ||
+          this.#awaitingDelivery.get(row.id) === (row.announced ?? 0)
+        if (!isBusy && row.read >= (this.#handled.get(row.id) ?? Infinity))
+          this.#handled.delete(row.id)
+        if (
+          !isBusy &&
+          !row.left &&
+          row.last > this.#offset(row) &&
+          this.#running.size < CONCURRENCY_MAX
+        )
+          void this.#run(row.id)
       }
     }
     this.#isScanning = false
   }
 
-  #offset(row: Conversation): number { return Math.max(row.read, row.first - 1, this.#handled.get(row.id) ?? 0) }
+  #offset(row: Conversation): number {
+    return Math.max(row.read, row.first - 1, this.#handled.get(row.id) ?? 0)
+  }
 
   async #run(id: ConversationId): Promise<void> {
     this.#running.add(id)
@@ -74,28 +95,46 @@ export class Consumer {
 
   #backOff(id: ConversationId): void {
     const attempts = this.#backoffs.get(id)?.attempts ?? 0
-    const timer = setTimeout(() => {
-      this.#backoffs.set(id, { attempts: attempts + 1, timer: undefined })
-      void this.#scan()
-    }, Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** attempts))
+    const timer = setTimeout(
+      () => {
+        this.#backoffs.set(id, { attempts: attempts + 1, timer: undefined })
+        void this.#scan()
+      },
+      Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** attempts),
+    )
     this.#backoffs.set(id, { attempts, timer })
   }
 
   /** Handles a conversation's unread messages. Returns false if it has to be tried again. */
   async #drain(id: ConversationId): Promise<boolean> {
     const { store, userId } = this.source
-    if (!this.#isSynced || !(await store.conversation(id))?.listed) await (this.#syncing ??= this.syncList().finally(() => { this.#syncing = undefined }))
+    if (!this.#isSynced || !(await store.conversation(id))?.listed)
+      await (this.#syncing ??= this.syncList().finally(() => {
+        this.#syncing = undefined
+      }))
     this.#isSynced = true
     const row = await store.conversation(id)
     // A first message can arrive before its conversation is in the list.
     if (!row?.listed) return false
     const offset = this.#offset(row)
     if (row.last <= offset) return true
-    const view = timeline(this.source, row.peer, { pageSize: Math.min(PAGE_SIZE, row.last - offset), maxMessages: Infinity })
+    const view = timeline(this.source, row.peer, {
+      pageSize: Math.min(PAGE_SIZE, row.last - offset),
+      maxMessages: Infinity,
+    })
     let snapshot = await view.load()
-    while (!this.#isStopped && snapshot.hasOlder && (snapshot.messages[0]?.seq ?? Infinity) > offset + 1) snapshot = await view.loadOlder()
+    while (
+      !this.#isStopped &&
+      snapshot.hasOlder &&
+      (snapshot.messages[0]?.seq ?? Infinity) > offset + 1
+    )
+      snapshot = await view.loadOlder()
     // A reply proves that its message was handled, even if the process died before marking it read.
-    const answered = new Set([...snapshot.messages.filter(({ sender }) => sender === userId), ...snapshot.pending].map(({ replyTo }) => replyTo))
+    const answered = new Set(
+      [...snapshot.messages.filter(({ sender }) => sender === userId), ...snapshot.pending].map(
+        ({ replyTo }) => replyTo,
+      ),
+    )
     for (const message of snapshot.messages) {
       if (this.#isStopped) return true
       const delivered = snapshot.conversation.announced ?? 0
@@ -105,7 +144,14 @@ export class Consumer {
         return true
       }
       const isReadable = !message.deleted && (message.encryption ?? 'opened') === 'opened'
-      if (message.seq <= offset || message.sender === userId || message.system || !isReadable || answered.has(message.seq)) continue
+      if (
+        message.seq <= offset ||
+        message.sender === userId ||
+        message.system ||
+        !isReadable ||
+        answered.has(message.seq)
+      )
+        continue
       await this.#handle(message)
       this.#advance(id, message.seq)
     }
@@ -120,7 +166,11 @@ export class Consumer {
       await this.handler(message)
     } catch (error) {
       // A refusal, such as `blocked`, would be repeated and hold up the conversation forever.
-      const isRefusal = error instanceof SynodError && !error.retryable && !error.problem.unknown && error.code !== 'unauthenticated'
+      const isRefusal =
+        error instanceof SynodError &&
+        !error.retryable &&
+        !error.problem.unknown &&
+        error.code !== 'unauthenticated'
       if (!isRefusal) throw error
       this.source.report(error)
     }

@@ -11,13 +11,28 @@
 import { isAuthProblem, localProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
-import type { Change, ChannelHead, Message, OutgoingMessage, EncryptedPayload, MessageOp, SeqRange, UnapprovedDevice } from './records.js'
+import type {
+  Change,
+  ChannelHead,
+  Message,
+  OutgoingMessage,
+  EncryptedPayload,
+  MessageOp,
+  SeqRange,
+  UnapprovedDevice,
+} from './records.js'
 import type { PartialMessage, Presence, UploadProgress } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
 
 export type CoreEvent =
   /** A connection opened; authenticate with these credentials. */
-  | { kind: 'opened'; token: string; resume: string; renewAt: number; transport?: 'webtransport' | 'websocket' }
+  | {
+      kind: 'opened'
+      token: string
+      resume: string
+      renewAt: number
+      transport?: 'webtransport' | 'websocket'
+    }
   /** The access token was refreshed; the next refresh is due at `renewAt`. */
   | { kind: 'tokenRefreshed'; renewAt: number }
   | { kind: 'frame'; frame: ServerFrame }
@@ -47,7 +62,17 @@ export type CoreEvent =
 /** An update to the store. All records of one batch are written in one transaction. */
 export type StoreRecord =
   /** A page's `changes` are those that arrived since it was requested. It may predate them. */
-  | { type: 'messages'; messages: Message[]; page?: { conversation: ConversationId; before: number; expired: number; last: number; changes?: Change[] } }
+  | {
+      type: 'messages'
+      messages: Message[]
+      page?: {
+        conversation: ConversationId
+        before: number
+        expired: number
+        last: number
+        changes?: Change[]
+      }
+    }
   | { type: 'changes'; changes: Change[] }
   | { type: 'heads'; heads: ChannelHead[]; at: number }
   | { type: 'tried'; id: string }
@@ -58,11 +83,21 @@ export type StoreRecord =
   /** `encrypted` saves the ciphertext to send; `ciphertextRefused` discards it. */
   | { type: 'encrypted'; id: string; sealed: EncryptedPayload }
   | { type: 'ciphertextRefused'; id: string; conversation: ConversationId; problem: Problem }
-  | { type: 'keys'; rows: (StoredGroup | StoredIdentity)[]; unapproved?: Map<ConversationId, UnapprovedDevice[]> }
+  | {
+      type: 'keys'
+      rows: (StoredGroup | StoredIdentity)[]
+      unapproved?: Map<ConversationId, UnapprovedDevice[]>
+    }
   /** No other member could decrypt, or this user may not enable encryption. */
   | { type: 'encryptionStalled'; conversation: ConversationId }
   | { type: 'opCompleted'; id: string; problem?: Problem | undefined }
-  | { type: 'status'; conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
+  | {
+      type: 'status'
+      conversation: ConversationId
+      delivered: number
+      read: number
+      unreadable: SeqRange[]
+    }
   /** `acknowledged`: the cluster reported this read cursor. */
   | { type: 'read'; conversation: ConversationId; seq: number; acknowledged?: boolean }
   | { type: 'left'; conversation: ConversationId }
@@ -86,7 +121,14 @@ export type Action =
 /** A transient event, which is never stored. */
 export type LiveEvent =
   /** `problem` says why the connection is off, if that is known, or that the service is unavailable although it is on. */
-  | { kind: 'connection'; state: 'on' | 'off'; retryAt: number; transport?: 'webtransport' | 'websocket'; origin?: string; problem?: Problem | undefined }
+  | {
+      kind: 'connection'
+      state: 'on' | 'off'
+      retryAt: number
+      transport?: 'webtransport' | 'websocket'
+      origin?: string
+      problem?: Problem | undefined
+    }
   | { kind: 'progress'; progress: UploadProgress }
   | { kind: 'typing'; conversation: ConversationId; user: string; on: boolean }
   | { kind: 'presence'; users: Presence[] }
@@ -125,7 +167,9 @@ const FALLBACK_NODES_MAX = 3
 const OUTAGE_WINDOW_MS = 12_000
 /** The client then moves on only after half to all of this time. A node closes the connection five seconds after `goAway`. */
 const OUTAGE_DELAY_MS = 5_000
-const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at the moment.', { retryable: true })
+const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at the moment.', {
+  retryable: true,
+})
 
 /** Close code for an invalid token. Any other code just leads to a reconnect. */
 const UNAUTHENTICATED = 4401
@@ -133,8 +177,18 @@ const UNAUTHENTICATED = 4401
 const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 'encrypted_only'])
 /** Refusals that depend on state that can change back, or on which node was asked. */
 const REVERSIBLE_CODES = new Set([
-  'not_a_member', 'blocked', 'not_allowed', 'posting_not_allowed', 'no_such_conversation', 'no_such_message', 'asset_not_accessible',
-  'too_many_conversations', 'quota_exceeded', 'message_rejected', 'policy_denied', 'no_such_user',
+  'not_a_member',
+  'blocked',
+  'not_allowed',
+  'posting_not_allowed',
+  'no_such_conversation',
+  'no_such_message',
+  'asset_not_accessible',
+  'too_many_conversations',
+  'quota_exceeded',
+  'message_rejected',
+  'policy_denied',
+  'no_such_user',
 ])
 
 type PendingRequest = { at: number } & (
@@ -212,14 +266,18 @@ export class Core {
     const times = [...this.#backoffs.values()].map((backoff) => backoff.until)
     if (this.#state === 'off' && !this.#dialling) times.push(this.#retryAt)
     if (this.#state === 'on') times.push(this.#renewAt, this.#leaveAt)
-    if (this.#isUnavailable && this.#backoffs.size === 0) times.push(this.#refusedAt + OUTAGE_WINDOW_MS)
-    if (this.#state === 'authenticating') times.push(this.#lastReceivedAt + PING_TIMEOUT_MS * this.#timeoutFactor)
+    if (this.#isUnavailable && this.#backoffs.size === 0)
+      times.push(this.#refusedAt + OUTAGE_WINDOW_MS)
+    if (this.#state === 'authenticating')
+      times.push(this.#lastReceivedAt + PING_TIMEOUT_MS * this.#timeoutFactor)
     if (this.#state !== 'off') {
       let pingAt = this.#lastReceivedAt + this.#pingInterval
       for (const pending of this.#inFlight.values()) {
         times.push(pending.at + REQUEST_TIMEOUT_MS * this.#timeoutFactor)
         if (pending.kind !== 'ping') continue
-        times.push(Math.max(pending.at, this.#lastReceivedAt) + PING_TIMEOUT_MS * this.#timeoutFactor)
+        times.push(
+          Math.max(pending.at, this.#lastReceivedAt) + PING_TIMEOUT_MS * this.#timeoutFactor,
+        )
         pingAt = Math.max(pingAt, pending.at + PING_TIMEOUT_MS)
       }
       if (this.#state === 'on') times.push(pingAt)
@@ -235,25 +293,43 @@ export class Core {
   handle(event: CoreEvent, now: number): Action[] {
     this.#actions = []
     switch (event.kind) {
-      case 'opened': this.#onOpened(event, now); break
-      case 'frame': this.#onFrame(event.frame, now); break
-      case 'closed': this.#onClosed(event.code, now); break
+      case 'opened':
+        this.#onOpened(event, now)
+        break
+      case 'frame':
+        this.#onFrame(event.frame, now)
+        break
+      case 'closed':
+        this.#onClosed(event.code, now)
+        break
       case 'dialFailed':
         this.#closeReason = event.problem
         // If an older connection is still up, retry only when it closes.
         if (this.#state === 'off') this.#onClosed(0, now)
         this.#dialling = false
         break
-      case 'outbox': this.#onOutbox(event, now); break
-      case 'uploaded': this.#onUploaded(event.message, event.problem, now); break
-      case 'read': this.#markRead(event.conversation, event.seq, now); break
-      case 'fetch': this.#fetch(event.conversation, event.before, now); break
-      case 'typing':
-        if (this.#state === 'on' && !this.#channels.has(event.conversation)) this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on })
+      case 'outbox':
+        this.#onOutbox(event, now)
         break
-      case 'watch': this.#watch(event.users); break
+      case 'uploaded':
+        this.#onUploaded(event.message, event.problem, now)
+        break
+      case 'read':
+        this.#markRead(event.conversation, event.seq, now)
+        break
+      case 'fetch':
+        this.#fetch(event.conversation, event.before, now)
+        break
+      case 'typing':
+        if (this.#state === 'on' && !this.#channels.has(event.conversation))
+          this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on })
+        break
+      case 'watch':
+        this.#watch(event.users)
+        break
       case 'background':
-        if (this.#state !== 'off' && event.background !== this.#background) this.#sendFrame({ type: 'background', background: event.background })
+        if (this.#state !== 'off' && event.background !== this.#background)
+          this.#sendFrame({ type: 'background', background: event.background })
         this.#background = event.background
         break
       case 'retryNow':
@@ -264,8 +340,13 @@ export class Core {
         this.#actions.push({ type: 'syncList' }) // Picks up reads and departures from other devices.
         if (now - this.#lastReceivedAt > BUSY_PING_INTERVAL_MS) this.#ping(now)
         break
-      case 'tokenRefreshed': this.#renewAt = Math.max(event.renewAt, now + REFRESH_INTERVAL_MS_MIN); break
-      case 'encrypt': case 'syncBackup': case 'tick': break
+      case 'tokenRefreshed':
+        this.#renewAt = Math.max(event.renewAt, now + REFRESH_INTERVAL_MS_MIN)
+        break
+      case 'encrypt':
+      case 'syncBackup':
+      case 'tick':
+        break
     }
     this.#checkConnection(now)
     this.#checkAvailability(now)
@@ -283,23 +364,31 @@ export class Core {
     this.#outboxStale = false
     // A message that waits for keys is missing from `messages`, so a recent loss is kept regardless.
     const queued = new Set(messages.flatMap(({ id, failed }) => (failed ? [] : id)))
-    for (const id of this.#lostAt.keys()) if (!queued.has(id) && !this.#mayStillBeStored(id, now)) this.#lostAt.delete(id)
+    for (const id of this.#lostAt.keys())
+      if (!queued.has(id) && !this.#mayStillBeStored(id, now)) this.#lostAt.delete(id)
     for (const { id, tried, failed, sealed } of messages) {
       // The previous run may have sent it just before it stopped. Even a new handshake is marked as tried.
-      if (tried && !failed && !this.#lostAt.has(id) && (isFirst || !sealed?.handshake)) this.#lostAt.set(id, this.#loadedAt)
+      if (tried && !failed && !this.#lostAt.has(id) && (isFirst || !sealed?.handshake))
+        this.#lostAt.set(id, this.#loadedAt)
     }
   }
 
   /** Whether an attempt whose outcome was lost may still be in flight. */
-  #mayStillBeStored(id: string, now: number): boolean { return now < (this.#lostAt.get(id) ?? -Infinity) + ATTEMPT_LIFETIME_MS }
+  #mayStillBeStored(id: string, now: number): boolean {
+    return now < (this.#lostAt.get(id) ?? -Infinity) + ATTEMPT_LIFETIME_MS
+  }
 
   /** Stops waiting for the responses to all requests in flight. */
   #abandonRequests(now: number): void {
-    for (const pending of this.#inFlight.values()) if (pending.kind === 'message') this.#lostAt.set(pending.id, now)
+    for (const pending of this.#inFlight.values())
+      if (pending.kind === 'message') this.#lostAt.set(pending.id, now)
     this.#inFlight.clear()
   }
 
-  #onOpened({ token, resume, renewAt, transport }: Extract<CoreEvent, { kind: 'opened' }>, now: number): void {
+  #onOpened(
+    { token, resume, renewAt, transport }: Extract<CoreEvent, { kind: 'opened' }>,
+    now: number,
+  ): void {
     this.#state = 'authenticating'
     this.#isQuic = transport === 'webtransport'
     this.#node = 0
@@ -308,7 +397,12 @@ export class Core {
     this.#dialling = false
     this.#lastReceivedAt = now
     this.#abandonRequests(now)
-    this.#sendRequest({ kind: 'other', at: now }, () => ({ type: 'hello', token, resume, background: this.#background }))
+    this.#sendRequest({ kind: 'other', at: now }, () => ({
+      type: 'hello',
+      token,
+      resume,
+      background: this.#background,
+    }))
   }
 
   #onClosed(code: number, now: number): void {
@@ -323,8 +417,14 @@ export class Core {
     this.#attempts += 1
     if (this.#closeReason?.code === 'unavailable') this.#refusedDials += 1
     // A suspension can be lifted, so it must not cost the session.
-    if (code === UNAUTHENTICATED && this.#closeReason?.code !== 'suspended') this.#actions.push({ type: 'invalidateToken' })
-    this.#emit({ kind: 'connection', state: 'off', retryAt: this.#retryAt, problem: this.#closeReason })
+    if (code === UNAUTHENTICATED && this.#closeReason?.code !== 'suspended')
+      this.#actions.push({ type: 'invalidateToken' })
+    this.#emit({
+      kind: 'connection',
+      state: 'off',
+      retryAt: this.#retryAt,
+      problem: this.#closeReason,
+    })
     this.#closeReason = undefined
   }
 
@@ -338,8 +438,14 @@ export class Core {
     const silent = now - this.#lastReceivedAt
     const pending = [...this.#inFlight.values()]
     const pingTimeout = PING_TIMEOUT_MS * this.#timeoutFactor
-    const unresponsive = silent >= pingTimeout && (this.#state === 'authenticating' || pending.some((item) => item.kind === 'ping' && now - item.at >= pingTimeout))
-    if (unresponsive || pending.some((item) => now - item.at >= REQUEST_TIMEOUT_MS * this.#timeoutFactor)) {
+    const unresponsive =
+      silent >= pingTimeout &&
+      (this.#state === 'authenticating' ||
+        pending.some((item) => item.kind === 'ping' && now - item.at >= pingTimeout))
+    if (
+      unresponsive ||
+      pending.some((item) => now - item.at >= REQUEST_TIMEOUT_MS * this.#timeoutFactor)
+    ) {
       this.#timeoutFactor = Math.min(TIMEOUT_FACTOR_MAX, this.#timeoutFactor * 2)
       this.#actions.push({ type: 'disconnect' })
       this.#onClosed(0, now)
@@ -364,7 +470,12 @@ export class Core {
    * node needs further pings, or it considers this client offline.
    */
   #ping(now: number): void {
-    if ([...this.#inFlight.values()].some((pending) => pending.kind === 'ping' && now - pending.at < PING_TIMEOUT_MS)) return
+    if (
+      [...this.#inFlight.values()].some(
+        (pending) => pending.kind === 'ping' && now - pending.at < PING_TIMEOUT_MS,
+      )
+    )
+      return
     this.#sendRequest({ kind: 'ping', at: now }, (tag) => ({ type: 'ping', tag }))
   }
 
@@ -379,33 +490,82 @@ export class Core {
     this.#lastReceivedAt = now
     const pending = 'tag' in frame ? this.#inFlight.get(frame.tag) : undefined
     if ('tag' in frame) this.#inFlight.delete(frame.tag)
-    if (pending && 'problem' in frame && frame.problem?.code === 'unavailable') this.#onRefusedByNode(now)
+    if (pending && 'problem' in frame && frame.problem?.code === 'unavailable')
+      this.#onRefusedByNode(now)
     switch (frame.type) {
-      case 'welcome': this.#onWelcome(frame, now); break
-      case 'sent': if (pending?.kind === 'message') this.#onSent(pending, frame, now); break
-      case 'changed': if (pending?.kind === 'op') this.#onOpResponse(pending.id, frame.problem, now); break
+      case 'welcome':
+        this.#onWelcome(frame, now)
+        break
+      case 'sent':
+        if (pending?.kind === 'message') this.#onSent(pending, frame, now)
+        break
+      case 'changed':
+        if (pending?.kind === 'op') this.#onOpResponse(pending.id, frame.problem, now)
+        break
       case 'page':
         if (pending?.kind === 'page' && !frame.problem) {
-          const page = { conversation: pending.conversation, before: pending.before, expired: frame.expired, last: frame.last, changes: pending.changes }
+          const page = {
+            conversation: pending.conversation,
+            before: pending.before,
+            expired: frame.expired,
+            last: frame.last,
+            changes: pending.changes,
+          }
           this.#record({ type: 'messages', messages: frame.messages, page })
         }
         break
-      case 'channelHeads': this.#onChannelHeads(frame.heads, now); break
-      case 'deliver': this.#onDeliver(frame.messages, now); break
-      case 'changes': this.#onChanges(frame.changes, now); break
-      case 'status': this.#record(frame); break
-      case 'confirmed':
-        if (frame.read > 0) this.#record({ type: 'read', conversation: frame.conversation, seq: frame.read, acknowledged: true })
-        if (pending?.kind === 'channelRead') this.#onChannelReadResponse(pending.conversation, frame.problem, now)
+      case 'channelHeads':
+        this.#onChannelHeads(frame.heads, now)
         break
-      case 'typing': this.#emit({ kind: 'typing', conversation: frame.conversation, user: frame.user, on: frame.on }); break
-      case 'presence': this.#emit({ kind: 'presence', users: frame.users }); break
-      case 'partial': this.#emit({ kind: 'partial', partial: frame.partial }); break
-      case 'newGroup': this.#actions.push({ type: 'syncList' }); break
-      case 'left': this.#record({ type: 'left', conversation: frame.conversation }); break
-      case 'resume': if (frame.token) this.#record({ type: 'resume', token: frame.token }); break
-      case 'goAway': this.#onGoAway(frame, now); break
-      case 'nodes': this.#fallbackNodes = frame.nodes.slice(0, FALLBACK_NODES_MAX); break
+      case 'deliver':
+        this.#onDeliver(frame.messages, now)
+        break
+      case 'changes':
+        this.#onChanges(frame.changes, now)
+        break
+      case 'status':
+        this.#record(frame)
+        break
+      case 'confirmed':
+        if (frame.read > 0)
+          this.#record({
+            type: 'read',
+            conversation: frame.conversation,
+            seq: frame.read,
+            acknowledged: true,
+          })
+        if (pending?.kind === 'channelRead')
+          this.#onChannelReadResponse(pending.conversation, frame.problem, now)
+        break
+      case 'typing':
+        this.#emit({
+          kind: 'typing',
+          conversation: frame.conversation,
+          user: frame.user,
+          on: frame.on,
+        })
+        break
+      case 'presence':
+        this.#emit({ kind: 'presence', users: frame.users })
+        break
+      case 'partial':
+        this.#emit({ kind: 'partial', partial: frame.partial })
+        break
+      case 'newGroup':
+        this.#actions.push({ type: 'syncList' })
+        break
+      case 'left':
+        this.#record({ type: 'left', conversation: frame.conversation })
+        break
+      case 'resume':
+        if (frame.token) this.#record({ type: 'resume', token: frame.token })
+        break
+      case 'goAway':
+        this.#onGoAway(frame, now)
+        break
+      case 'nodes':
+        this.#fallbackNodes = frame.nodes.slice(0, FALLBACK_NODES_MAX)
+        break
       case 'problem':
         // The connection is about to close, and a proxy may not forward the close code.
         this.#closeReason = frame.problem
@@ -415,8 +575,12 @@ export class Core {
         this.#caughtUp = true
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
-      case 'pong': if (pending && now - pending.at < PING_TIMEOUT_MS) this.#timeoutFactor = 1; break
-      case 'changesConfirmed': case 'other': break
+      case 'pong':
+        if (pending && now - pending.at < PING_TIMEOUT_MS) this.#timeoutFactor = 1
+        break
+      case 'changesConfirmed':
+      case 'other':
+        break
     }
   }
 
@@ -441,11 +605,19 @@ export class Core {
     if (this.#state === 'on') this.#emitOn()
   }
 
-  #emitOn(): void { this.#emit({ kind: 'connection', state: 'on', retryAt: 0, ...(this.#isUnavailable ? { problem: UNAVAILABLE } : {}) }) }
+  #emitOn(): void {
+    this.#emit({
+      kind: 'connection',
+      state: 'on',
+      retryAt: 0,
+      ...(this.#isUnavailable ? { problem: UNAVAILABLE } : {}),
+    })
+  }
 
   /** Dials another node when that is due. The old connection stays in use until the new one opens. */
   #checkAvailability(now: number): void {
-    if (this.#backoffs.size === 0 && now >= this.#refusedAt + OUTAGE_WINDOW_MS) this.#setUnavailable(false)
+    if (this.#backoffs.size === 0 && now >= this.#refusedAt + OUTAGE_WINDOW_MS)
+      this.#setUnavailable(false)
     if (this.#state !== 'on' || now < this.#leaveAt) return
     this.#leaveAt = Infinity
     // The configured URL routes to this node.
@@ -454,7 +626,10 @@ export class Core {
     this.#dial(isSameNode ? this.#fallbackNodes : undefined)
   }
 
-  #onWelcome({ resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>, now: number): void {
+  #onWelcome(
+    { resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>,
+    now: number,
+  ): void {
     this.#state = 'on'
     this.#node = node
     if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
@@ -488,9 +663,11 @@ export class Core {
     // have arrived. Timelines request both again.
     const ids = new Set(heads.map((head) => head.conversation))
     for (const [tag, pending] of this.#inFlight) {
-      if (pending.kind === 'page' && ids.has(pending.conversation)) this.#inFlight.set(tag, { kind: 'other', at: pending.at })
+      if (pending.kind === 'page' && ids.has(pending.conversation))
+        this.#inFlight.set(tag, { kind: 'other', at: pending.at })
     }
-    for (const page of this.#pageRequestedAt.keys()) if (ids.has(page.split(' ')[0]!)) this.#pageRequestedAt.delete(page)
+    for (const page of this.#pageRequestedAt.keys())
+      if (ids.has(page.split(' ')[0]!)) this.#pageRequestedAt.delete(page)
   }
 
   /** Notes that a message waits to be decrypted, so that no read confirmation passes it. */
@@ -506,22 +683,32 @@ export class Core {
       if (this.#channels.has(conversation)) continue
       this.#deliveredSeqs.set(conversation, seq)
       this.#confirmRead(conversation, now)
-      if ((this.#confirmedReadSeqs.get(conversation) ?? 0) < seq) this.#confirm(conversation, seq, false, now)
+      if ((this.#confirmedReadSeqs.get(conversation) ?? 0) < seq)
+        this.#confirm(conversation, seq, false, now)
     }
   }
 
   #onChanges(changes: Change[], now: number): void {
     this.#record({ type: 'changes', changes })
     for (const pending of this.#inFlight.values()) {
-      if (pending.kind === 'page') pending.changes.push(...changes.filter((change) => change.conversation === pending.conversation))
+      if (pending.kind === 'page')
+        pending.changes.push(
+          ...changes.filter((change) => change.conversation === pending.conversation),
+        )
     }
     // The store applies a channel's changes by itself, so that its members do not all fetch their lists at once.
     const others = changes.filter((change) => !this.#channels.has(change.conversation))
     const last = new Map(others.map((change) => [change.conversation, change.number]))
     for (const [conversation, change] of last) {
-      this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'confirmChanges', tag, conversation, change }))
+      this.#sendRequest({ kind: 'other', at: now }, (tag) => ({
+        type: 'confirmChanges',
+        tag,
+        conversation,
+        change,
+      }))
     }
-    if (others.some(({ what }) => ['added', 'removed', 'renamed', 'role'].includes(what.kind))) this.#actions.push({ type: 'syncList' })
+    if (others.some(({ what }) => ['added', 'removed', 'renamed', 'role'].includes(what.kind)))
+      this.#actions.push({ type: 'syncList' })
   }
 
   #markRead(conversation: ConversationId, seq: number, now: number): void {
@@ -548,33 +735,63 @@ export class Core {
   /** Sends the latest read marker of each channel that has none in flight. */
   #flushChannelReads(now: number): void {
     if (this.#state !== 'on' || this.#unsentReads.size === 0) return
-    const busy = new Set([...this.#inFlight.values()].flatMap((pending) => (pending.kind === 'channelRead' ? pending.conversation : [])))
+    const busy = new Set(
+      [...this.#inFlight.values()].flatMap((pending) =>
+        pending.kind === 'channelRead' ? pending.conversation : [],
+      ),
+    )
     for (const conversation of this.#unsentReads) {
       if (busy.has(conversation) || this.#isBackingOff(readKey(conversation))) continue
       this.#unsentReads.delete(conversation)
       const seq = this.#readSeqs.get(conversation) ?? 0
       if (seq <= (this.#confirmedReadSeqs.get(conversation) ?? 0)) continue
       this.#confirmedReadSeqs.set(conversation, seq)
-      this.#sendRequest({ kind: 'channelRead', conversation, at: now }, (tag) => ({ type: 'confirm', tag, conversation, seq, read: true }))
+      this.#sendRequest({ kind: 'channelRead', conversation, at: now }, (tag) => ({
+        type: 'confirm',
+        tag,
+        conversation,
+        seq,
+        read: true,
+      }))
     }
   }
 
-  #onChannelReadResponse(conversation: ConversationId, problem: Problem | undefined, now: number): void {
-    if (!problem?.retryable && !problem?.unknown) return void this.#backoffs.delete(readKey(conversation))
+  #onChannelReadResponse(
+    conversation: ConversationId,
+    problem: Problem | undefined,
+    now: number,
+  ): void {
+    if (!problem?.retryable && !problem?.unknown)
+      return void this.#backoffs.delete(readKey(conversation))
     this.#confirmedReadSeqs.delete(conversation)
     this.#unsentReads.add(conversation)
     this.#backOff(readKey(conversation), problem.retryAfter, now)
   }
 
   #confirm(conversation: ConversationId, seq: number, read: boolean, now: number): void {
-    this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'confirm', tag, conversation, seq, read }))
+    this.#sendRequest({ kind: 'other', at: now }, (tag) => ({
+      type: 'confirm',
+      tag,
+      conversation,
+      seq,
+      read,
+    }))
   }
 
   #fetch(conversation: ConversationId, before: number, now: number): void {
     const page = `${conversation} ${before}`
-    if (this.#state !== 'on' || now - (this.#pageRequestedAt.get(page) ?? -Infinity) < PAGE_REFETCH_INTERVAL_MS) return
+    if (
+      this.#state !== 'on' ||
+      now - (this.#pageRequestedAt.get(page) ?? -Infinity) < PAGE_REFETCH_INTERVAL_MS
+    )
+      return
     this.#pageRequestedAt.set(page, now)
-    this.#sendRequest({ kind: 'page', conversation, before, changes: [], at: now }, (tag) => ({ type: 'history', tag, conversation, before }))
+    this.#sendRequest({ kind: 'page', conversation, before, changes: [], at: now }, (tag) => ({
+      type: 'history',
+      tag,
+      conversation,
+      before,
+    }))
   }
 
   #watch(users: string[]): void {
@@ -585,14 +802,17 @@ export class Core {
   }
 
   /** Awaits no response: a node tags only a rejection. */
-  #sendWatch(): void { this.#sendFrame({ type: 'watch', tag: ++this.#lastTag, users: this.#watched }) }
+  #sendWatch(): void {
+    this.#sendFrame({ type: 'watch', tag: ++this.#lastTag, users: this.#watched })
+  }
 
   /**
    * Sends the first queued message of each conversation that has none in flight, and queued
    * operations.
    */
   #flushOutbox(now: number): void {
-    for (const [key, backoff] of this.#backoffs) if (backoff.until <= now) this.#backoffs.set(key, { ...backoff, until: Infinity })
+    for (const [key, backoff] of this.#backoffs)
+      if (backoff.until <= now) this.#backoffs.set(key, { ...backoff, until: Infinity })
     if (this.#state !== 'on' || this.#outboxStale) return
     const busy = new Set<string>()
     for (const pending of this.#inFlight.values()) {
@@ -621,7 +841,10 @@ export class Core {
     const { id, conversation, order } = message
     if (!this.#lostAt.has(id)) this.#lostAt.set(id, -Infinity)
     const predecessor = this.#lastStored.get(conversation) ?? 0
-    this.#sendRequest({ kind: 'message', id, conversation, counted: order > 0, at: now }, (tag) => ({ type: 'send', tag, message, predecessor }))
+    this.#sendRequest(
+      { kind: 'message', id, conversation, counted: order > 0, at: now },
+      (tag) => ({ type: 'send', tag, message, predecessor }),
+    )
   }
 
   #onUploaded(message: OutgoingMessage, problem: Problem | undefined, now: number): void {
@@ -629,11 +852,16 @@ export class Core {
     // It may have been discarded meanwhile.
     const isQueued = this.#messages.some((item) => item.id === message.id)
     if (problem?.retryable) this.#backOff(message.conversation, problem.retryAfter, now)
-    else if (problem && isQueued) this.#onRefused(message.id, message.conversation, message.order, problem)
+    else if (problem && isQueued)
+      this.#onRefused(message.id, message.conversation, message.order, problem)
     this.#outboxStale = true
   }
 
-  #onSent(pending: Extract<PendingRequest, { kind: 'message' }>, frame: Extract<ServerFrame, { type: 'sent' }>, now: number): void {
+  #onSent(
+    pending: Extract<PendingRequest, { kind: 'message' }>,
+    frame: Extract<ServerFrame, { type: 'sent' }>,
+    now: number,
+  ): void {
     const { id, conversation, counted } = pending
     const { stored, problem } = frame
     const message = this.#messages.find((item) => item.id === id)
@@ -645,7 +873,8 @@ export class Core {
       this.#setUnavailable(false)
       this.#lastStored.set(conversation, fingerprint(id))
       // A device's own message is not echoed on the same connection.
-      if (this.#deliveredSeqs.get(conversation) === stored.seq - 1) this.#deliveredSeqs.set(conversation, stored.seq)
+      if (this.#deliveredSeqs.get(conversation) === stored.seq - 1)
+        this.#deliveredSeqs.set(conversation, stored.seq)
       this.#record({ type: 'stored', id, ...stored })
     } else if (!problem || problem.retryable || problem.unknown) {
       if (!problem || problem.unknown) this.#lostAt.set(id, now)
@@ -655,8 +884,8 @@ export class Core {
       this.#lastStored.set(conversation, problem.expected)
       return
     } else if (
-      (REVERSIBLE_CODES.has(problem.code) && this.#mayStillBeStored(id, now))
-      || (problem.code === 'not_a_member' && now - notMemberSince < MEMBERSHIP_GRACE_MS)
+      (REVERSIBLE_CODES.has(problem.code) && this.#mayStillBeStored(id, now)) ||
+      (problem.code === 'not_a_member' && now - notMemberSince < MEMBERSHIP_GRACE_MS)
     ) {
       if (problem.code === 'not_a_member') this.#notMemberSince.set(id, notMemberSince)
       this.#backOff(conversation, problem.retryAfter, now)
@@ -679,12 +908,14 @@ export class Core {
   /** The message was definitely not stored, so the next one reuses its order number. */
   #onRefused(id: string, conversation: ConversationId, order: number, problem: Problem): void {
     this.#record({ type: 'failed', id, problem })
-    if (problem.code === 'not_a_member' || problem.code === 'posting_not_allowed') this.#actions.push({ type: 'syncList' })
+    if (problem.code === 'not_a_member' || problem.code === 'posting_not_allowed')
+      this.#actions.push({ type: 'syncList' })
     if (order > 0) this.#record({ type: 'renumber', conversation, next: order })
   }
 
   #onOpResponse(id: string, problem: Problem | undefined, now: number): void {
-    if (problem && (problem.retryable || problem.unknown)) return this.#backOff(id, problem.retryAfter, now)
+    if (problem && (problem.retryable || problem.unknown))
+      return this.#backOff(id, problem.retryAfter, now)
     this.#record({ type: 'opCompleted', id, problem })
     this.#outboxStale = true
   }
@@ -698,7 +929,10 @@ export class Core {
   #backOff(key: string, retryAfter: number, now: number): void {
     const times = (this.#backoffs.get(key)?.times ?? 0) + 1
     const backoff = Math.min(BACKOFF_MS_MAX, RETRY_INITIAL_MS * 2 ** (times - 1))
-    this.#backoffs.set(key, { times, until: now + Math.max(retryAfter, backoff / 2) + (this.random() * backoff) / 2 })
+    this.#backoffs.set(key, {
+      times,
+      until: now + Math.max(retryAfter, backoff / 2) + (this.random() * backoff) / 2,
+    })
   }
 
   #sendRequest(pending: PendingRequest, frame: (tag: number) => ClientFrame): void {
@@ -707,10 +941,18 @@ export class Core {
     this.#sendFrame(frame(tag))
   }
 
-  #sendFrame(frame: ClientFrame): void { this.#actions.push({ type: 'sendFrame', frame }) }
-  #record(entry: StoreRecord): void { this.#actions.push({ type: 'record', entry }) }
-  #emit(update: LiveEvent): void { this.#actions.push({ type: 'emit', update }) }
+  #sendFrame(frame: ClientFrame): void {
+    this.#actions.push({ type: 'sendFrame', frame })
+  }
+  #record(entry: StoreRecord): void {
+    this.#actions.push({ type: 'record', entry })
+  }
+  #emit(update: LiveEvent): void {
+    this.#actions.push({ type: 'emit', update })
+  }
 }
 
 /** The backoff key of a channel's read marker. */
-function readKey(conversation: ConversationId): string { return `read ${conversation}` }
+function readKey(conversation: ConversationId): string {
+  return `read ${conversation}`
+}

@@ -2,10 +2,24 @@
 
 import { describe, expect, test, vi } from 'vitest'
 import { direct } from './ids.js'
-import { announced, entryIds, eventually, node, open, peerOf, send, signIn, start, texts, view } from './keys/fake-clients.js'
+import {
+  announced,
+  entryIds,
+  eventually,
+  node,
+  open,
+  peerOf,
+  send,
+  signIn,
+  start,
+  texts,
+  view,
+} from './keys/fake-clients.js'
 import { memoryStorage } from './storage/memory.js'
 
-test('a backlog that takes many turns to decrypt is complete and in order', async ({ onTestFinished }) => {
+test('a backlog that takes many turns to decrypt is complete and in order', async ({
+  onTestFinished,
+}) => {
   const storage = memoryStorage()
   const { anna, ben } = await start(undefined, storage)
   await anna.close()
@@ -23,7 +37,9 @@ test('an encrypted reply is in its thread for both members', async () => {
   const { anna, ben } = await start()
   const root = (await view(ben)).messages.at(-1)!.seq
   await ben.send(peerOf(ben), 'reply', { thread: root })
-  await eventually(async () => (await anna.thread(peerOf(anna), root).load()).replies).toMatchObject([{ text: 'reply', thread: root }])
+  await eventually(
+    async () => (await anna.thread(peerOf(anna), root).load()).replies,
+  ).toMatchObject([{ text: 'reply', thread: root }])
   expect((await view(ben)).replyCounts).toEqual({ [root]: 1 })
 })
 
@@ -40,26 +56,51 @@ test('edits and reactions are encrypted, applied, and neither shown nor counted'
   await expect(ben.edit(message, 'mine')).rejects.toMatchObject({ code: 'invalid_request' })
   await eventually(() => events).toEqual(['message secnd', 'second', '👍'])
   const { conversation, messages, pending } = await view(ben)
-  expect(messages.at(-1)).toMatchObject({ text: 'second', edits: 1, reactions: [{ user: 'ben', text: '👍' }] })
+  expect(messages.at(-1)).toMatchObject({
+    text: 'second',
+    edits: 1,
+    reactions: [{ user: 'ben', text: '👍' }],
+  })
   expect([conversation.unread, conversation.lastMessage?.text, pending]).toEqual([2, 'second', []])
-  expect(node.log.messages.map(({ text, silent }) => text || silent)).toEqual([false, false, false, true, true])
-  expect(await ben.search('SECO')).toMatchObject({ server: 'complete', messages: [{ seq: message.seq, text: 'second' }] })
+  expect(node.log.messages.map(({ text, silent }) => text || silent)).toEqual([
+    false,
+    false,
+    false,
+    true,
+    true,
+  ])
+  expect(await ben.search('SECO')).toMatchObject({
+    server: 'complete',
+    messages: [{ seq: message.seq, text: 'second' }],
+  })
   node.isRestDown = true
-  expect((await ben.search('first')).server, 'only an unencrypted conversation needs the cluster').toBe('complete')
+  expect(
+    (await ben.search('first')).server,
+    'only an unencrypted conversation needs the cluster',
+  ).toBe('complete')
   await ben.saveDraft(direct('carl'), 'hello')
-  expect(await ben.search('first')).toMatchObject({ server: 'unavailable', error: { code: 'unavailable' }, messages: [{ text: 'first' }] })
+  expect(await ben.search('first')).toMatchObject({
+    server: 'unavailable',
+    error: { code: 'unavailable' },
+    messages: [{ text: 'first' }],
+  })
 })
 
 test('a new device is announced to the others, and reports earlier messages as unreadable', async () => {
   const { anna, ben } = await start()
   const late = await signIn('ben')
   // A sender encrypts for the devices that it knows of.
-  for (const client of [anna, ben]) await eventually(() => announced(client)).toEqual([{ user: 'ben', device: '0000000000000003' }])
+  for (const client of [anna, ben])
+    await eventually(() => announced(client)).toEqual([{ user: 'ben', device: '0000000000000003' }])
   await send(anna, 'second')
   await eventually(() => texts(late)).toEqual(['(before)', 'second'])
   expect(await announced(late)).toEqual([])
   late.markRead({ conversation: node.log.id, seq: 4 })
-  await eventually(() => node.reads.at(-1)).toEqual({ user: 'ben', seq: 4, unreadable: [{ first: 2, last: 2 }] })
+  await eventually(() => node.reads.at(-1)).toEqual({
+    user: 'ben',
+    seq: 4,
+    unreadable: [{ first: 2, last: 2 }],
+  })
 })
 
 describe('key backup', () => {
@@ -69,7 +110,10 @@ describe('key backup', () => {
     await anna.edit(edited, 'final')
     await anna.react(deleted, '👎')
     await anna.verify(peerOf(anna), (await anna.safetyNumber(peerOf(anna)))!)
-    expect([await anna.keyBackup.wouldLoseHistory(), (await anna.keyBackup.load()).state]).toEqual([true, 'none'])
+    expect([await anna.keyBackup.wouldLoseHistory(), (await anna.keyBackup.load()).state]).toEqual([
+      true,
+      'none',
+    ])
     const recoveryKey = await anna.keyBackup.create()
     await send(ben, 'damaged')
     await send(ben, 'last')
@@ -84,12 +128,16 @@ describe('key backup', () => {
 
     const late = await signIn('anna')
     expect((await late.keyBackup.load()).state).toBe('locked')
-    await expect(late.keyBackup.unlock('000G-40R4-0M30-E209-185G-R38E-1W81-24GK')).rejects.toMatchObject({ code: 'wrong_recovery_key' })
+    await expect(
+      late.keyBackup.unlock('000G-40R4-0M30-E209-185G-R38E-1W81-24GK'),
+    ).rejects.toMatchObject({ code: 'wrong_recovery_key' })
     await late.keyBackup.unlock(recoveryKey.toLowerCase())
     expect(await late.keyBackup.restored()).toMatchObject({ state: 'active', damaged: 1 })
     expect((await late.search('final')).messages).toMatchObject([{ seq: edited.seq }])
     expect(await texts(late)).toEqual(['first', 'final', '(deleted)', '(before)', 'last'])
-    await eventually(async () => (await late.verifications(peerOf(late)).load()).members).toMatchObject([{ userId: 'ben', state: 'verified' }])
+    await eventually(
+      async () => (await late.verifications(peerOf(late)).load()).members,
+    ).toMatchObject([{ userId: 'ben', state: 'verified' }])
     await eventually(entryIds).toHaveLength(7)
   })
 
@@ -105,7 +153,9 @@ describe('key backup', () => {
     const late = await signIn('anna')
     await late.keyBackup.unlock(recoveryKey)
     expect(await late.keyBackup.restored()).toMatchObject({ damaged: 0 })
-    await eventually(async () => (await late.verifications(peerOf(late)).load()).members).toMatchObject([{ state: 'unverified' }, { userId: long, state: 'verified' }])
+    await eventually(
+      async () => (await late.verifications(peerOf(late)).load()).members,
+    ).toMatchObject([{ state: 'unverified' }, { userId: long, state: 'verified' }])
   })
 
   test('a device fills in what another device uploads later', async () => {
@@ -114,7 +164,10 @@ describe('key backup', () => {
     node.isQuotaUsed = true
     const recoveryKey = await anna.keyBackup.create()
     expect(await anna.keyBackup.wouldLoseHistory()).toBe(true)
-    expect(await anna.keyBackup.load()).toMatchObject({ pending: 2, problem: { code: 'quota_exceeded' } })
+    expect(await anna.keyBackup.load()).toMatchObject({
+      pending: 2,
+      problem: { code: 'quota_exceeded' },
+    })
     await anna.close()
     const late = await signIn('anna')
     await late.keyBackup.unlock(recoveryKey)
@@ -133,7 +186,10 @@ describe('key backup', () => {
     await expect(other.keyBackup.create()).rejects.toMatchObject({ code: 'conflict' })
     const recoveryKey = await other.keyBackup.replace()
     await send(anna, 'second')
-    await eventually(() => anna.keyBackup.load()).toMatchObject({ state: 'locked', stopped: 'replaced' })
+    await eventually(() => anna.keyBackup.load()).toMatchObject({
+      state: 'locked',
+      stopped: 'replaced',
+    })
     await anna.keyBackup.unlock(recoveryKey)
     await eventually(entryIds).toHaveLength(3)
     await other.keyBackup.delete()

@@ -13,7 +13,14 @@ import type { ConversationId } from './ids.js'
 import { DecryptionQueue, TURN_MS } from './keys/decryption-queue.js'
 import { Keys, loadMls, type KeyResponse, type KeyRequest } from './keys/index.js'
 import type { Network } from './network.js'
-import { isHandshake, needsRole, type ChannelHead, type Conversation, type Message, type OutgoingMessage } from './records.js'
+import {
+  isHandshake,
+  needsRole,
+  type ChannelHead,
+  type Conversation,
+  type Message,
+  type OutgoingMessage,
+} from './records.js'
 import type { RestClient } from './rest.js'
 import { monotonicNow } from './runtime.js'
 import type { Session, Store, StoreUpdate } from './store.js'
@@ -34,7 +41,15 @@ const LIST_DEBOUNCE_MS = 200
 /** The list lags behind a join. It is fetched this often, at doubling intervals, until it has the conversation. */
 const LIST_ATTEMPTS_MAX = 6
 /** Records that make the core's copy of the outbox stale. */
-const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>(['stored', 'failed', 'renumber', 'unnumbered', 'ciphertextRefused', 'opCompleted', 'keys'])
+const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>([
+  'stored',
+  'failed',
+  'renumber',
+  'unnumbered',
+  'ciphertextRefused',
+  'opCompleted',
+  'keys',
+])
 /**
  * Limit on concurrent key requests, so that a device with hundreds of conversations does not flood
  * the cluster.
@@ -49,7 +64,10 @@ export interface EngineListener {
 
 export class Engine {
   readonly #core = new Core(Math.random)
-  readonly #expiry = new ExpiryTimer(() => this.store.conversations(), () => this.#scheduleListSync(0))
+  readonly #expiry = new ExpiryTimer(
+    () => this.store.conversations(),
+    () => this.#scheduleListSync(0),
+  )
   readonly #uploader: Uploader
   #events: CoreEvent[] = []
   readonly #decryption = new DecryptionQueue((message) => this.#core.onDeliveryDelayed(message))
@@ -86,9 +104,17 @@ export class Engine {
   /** The last position in the outbox that the poller was told about. */
   #lastQueued = 0
 
-  constructor(private readonly session: Session, private readonly store: Store, private readonly rest: RestClient, private readonly network: Network, private readonly listener: EngineListener) {
+  constructor(
+    private readonly session: Session,
+    private readonly store: Store,
+    private readonly rest: RestClient,
+    private readonly network: Network,
+    private readonly listener: EngineListener,
+  ) {
     this.#backup = new BackupSync(session.user, store.backup, rest, {
-      onChanged: () => listener.onStoreChanged([]), onContactsChanged: () => this.reloadOutbox(), onError: (error) => listener.onError(error),
+      onChanged: () => listener.onStoreChanged([]),
+      onContactsChanged: () => this.reloadOutbox(),
+      onError: (error) => listener.onError(error),
     })
     this.#backup.wake()
     this.#directory = new DeviceDirectory(store.contacts, rest, () => {
@@ -101,7 +127,9 @@ export class Engine {
     void this.#loadCrypto()
   }
 
-  get me(): string { return this.session.user }
+  get me(): string {
+    return this.session.user
+  }
 
   /**
    * Loads the MLS library in the background; retried on the next connection if it fails. A browser
@@ -109,7 +137,12 @@ export class Engine {
    */
   async #loadCrypto(): Promise<void> {
     if (this.#isReady) return
-    this.#isReady = await loadMls().then((mls) => mls.newSigner()).then(() => true, () => false)
+    this.#isReady = await loadMls()
+      .then((mls) => mls.newSigner())
+      .then(
+        () => true,
+        () => false,
+      )
     this.dispatch({ kind: 'tick' })
   }
 
@@ -129,7 +162,10 @@ export class Engine {
   flush(): Promise<void> {
     return new Promise((resolve) => {
       const timer = setTimeout(resolve, STORE_RETRY_DELAY_MS)
-      void Promise.resolve(this.#running).then(() => { clearTimeout(timer); resolve() })
+      void Promise.resolve(this.#running).then(() => {
+        clearTimeout(timer)
+        resolve()
+      })
     })
   }
 
@@ -146,7 +182,9 @@ export class Engine {
     await this.#running
   }
 
-  #wake(): void { this.#running ??= Promise.resolve().then(() => this.#run()) }
+  #wake(): void {
+    this.#running ??= Promise.resolve().then(() => this.#run())
+  }
 
   async #run(): Promise<void> {
     while (!this.#stopped && (this.#outboxDirty || this.#events.length > 0 || this.#hasKeyWork)) {
@@ -169,15 +207,30 @@ export class Engine {
     clearTimeout(this.#timer)
     const now = Date.now()
     const pollAt = this.#canPoll ? this.#poller.wakeAt : Infinity
-    const wait = Math.min(this.#core.wakeAt, pollAt, this.#caughtUp ? (this.#keys?.wakeAt(now) ?? Infinity) : Infinity) - now
-    if (!this.#stopped && wait !== Infinity) this.#timer = setTimeout(() => this.dispatch({ kind: 'tick' }), Math.min(TIMER_MS_MAX, Math.max(10, wait)))
+    const wait =
+      Math.min(
+        this.#core.wakeAt,
+        pollAt,
+        this.#caughtUp ? (this.#keys?.wakeAt(now) ?? Infinity) : Infinity,
+      ) - now
+    if (!this.#stopped && wait !== Infinity)
+      this.#timer = setTimeout(
+        () => this.dispatch({ kind: 'tick' }),
+        Math.min(TIMER_MS_MAX, Math.max(10, wait)),
+      )
   }
 
-  get #hasKeyWork(): boolean { return this.#keyResponses.length > 0 || !this.#decryption.isEmpty }
+  get #hasKeyWork(): boolean {
+    return this.#keyResponses.length > 0 || !this.#decryption.isEmpty
+  }
 
   /** Other users decide what key work costs, so it takes turns with everything else. */
   get #isKeyTurnDue(): boolean {
-    return this.#hasKeyWork && !this.#outboxDirty && (this.#events.length === 0 || monotonicNow() >= this.#keyTurnAt)
+    return (
+      this.#hasKeyWork &&
+      !this.#outboxDirty &&
+      (this.#events.length === 0 || monotonicNow() >= this.#keyTurnAt)
+    )
   }
 
   /** Handles key responses for one turn, and returns one turn of the frames that waited for decryption. */
@@ -197,20 +250,27 @@ export class Engine {
     const events: CoreEvent[] = []
     const actions: Action[] = []
     if (this.#isKeyTurnDue) {
-      for (const frame of await this.#takeKeyTurn(keys)) actions.push(...this.#core.handle({ kind: 'frame', frame }, Date.now()))
+      for (const frame of await this.#takeKeyTurn(keys))
+        actions.push(...this.#core.handle({ kind: 'frame', frame }, Date.now()))
     } else if (this.#outboxDirty) {
       this.#outboxDirty = false
       const { messages, ops } = await this.store.outbox()
-      const dropped = messages.some(({ relation }) => relation) ? await this.store.dropObsoleteRelations() : []
+      const dropped = messages.some(({ relation }) => relation)
+        ? await this.store.dropObsoleteRelations()
+        : []
       if (dropped.length > 0) {
         this.#outboxDirty = true
         return this.listener.onStoreChanged(dropped)
       }
       await this.#loadContacts(keys)
-      this.#onActivity(keys, messages.filter(({ place }) => place > this.#lastQueued))
+      this.#onActivity(
+        keys,
+        messages.filter(({ place }) => place > this.#lastQueued),
+      )
       this.#lastQueued = Math.max(this.#lastQueued, messages.at(-1)?.place ?? 0)
       this.#uploader.cancelDiscarded(messages)
-      for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
+      for (const { id, peer } of await this.store.encryptionRequests())
+        await keys.requestEncryption(id, peer)
       events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
     } else {
       this.#keyTurnAt = Math.min(this.#keyTurnAt, monotonicNow() + TURN_MS)
@@ -229,8 +289,15 @@ export class Engine {
         this.#decryption.clear()
       }
       if (event.kind === 'encrypt') keys.retryNow(event.conversation)
-      if (event.kind === 'syncBackup' || (event.kind === 'frame' && event.frame.type === 'caughtUp')) void this.#backup.runNow()
-      const read = event.kind === 'frame' ? { ...event, frame: await this.#decryption.admit(event.frame, decrypt) } : event
+      if (
+        event.kind === 'syncBackup' ||
+        (event.kind === 'frame' && event.frame.type === 'caughtUp')
+      )
+        void this.#backup.runNow()
+      const read =
+        event.kind === 'frame'
+          ? { ...event, frame: await this.#decryption.admit(event.frame, decrypt) }
+          : event
       actions.push(...this.#core.handle(read, Date.now()))
     }
     const entries = await this.#encryptSends(actions, keys)
@@ -240,18 +307,33 @@ export class Engine {
     const requests = await this.#collectKeyRequests(keys)
     const rows = keys.takeChanges()
     const unapproved = keys.watcher.takeSeen()
-    if (rows.length > 0) entries.push({ type: 'keys', rows, unapproved }, ...keys.stalledConversations().map((conversation) => ({ type: 'encryptionStalled' as const, conversation })))
+    if (rows.length > 0)
+      entries.push(
+        { type: 'keys', rows, unapproved },
+        ...keys
+          .stalledConversations()
+          .map((conversation) => ({ type: 'encryptionStalled' as const, conversation })),
+      )
     if (this.#stopped) return
-    const result = entries.length > 0 ? await this.store.record(entries, this.me, this.session.device, () => this.#stopped) : undefined
-    if (result && entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged(result.updates)
+    const result =
+      entries.length > 0
+        ? await this.store.record(entries, this.me, this.session.device, () => this.#stopped)
+        : undefined
+    if (result && entries.some((entry) => entry.type !== 'resume'))
+      this.listener.onStoreChanged(result.updates)
     if (result) this.#backup.wake()
     await this.#addUnreadableRanges(actions)
     if (this.#stopped) return
     if (result?.rewritten) this.#keys = undefined
-    for (const id of entries.flatMap((entry) => joinedConversations(entry, this.me))) this.#awaitingList.set(id, 0)
+    for (const id of entries.flatMap((entry) => joinedConversations(entry, this.me)))
+      this.#awaitingList.set(id, 0)
     const heads = entries.flatMap((entry) => (entry.type === 'heads' ? entry.heads : []))
-    if (heads.length > 0) void this.#onChannelHeads(heads).catch((error: unknown) => this.listener.onError(error))
-    else if (result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')) void this.#syncList()
+    if (heads.length > 0)
+      void this.#onChannelHeads(heads).catch((error: unknown) => this.listener.onError(error))
+    else if (
+      result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')
+    )
+      void this.#syncList()
     if (result?.updates.some(setsGroupRetention)) this.#expiry.onRetentionChanged()
     for (const action of actions) this.#execute(action)
     if (this.#conn && this.#opened.length === 0 && this.#decryption.needsRedelivery) {
@@ -265,7 +347,11 @@ export class Engine {
       for (const user of keys.checkedUsers(conversation)) this.#poller.onHandshake(user)
     }
     this.#pollDevices(keys)
-    if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
+    if (
+      entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) ||
+      events.some((event) => event.kind === 'uploaded')
+    )
+      this.#outboxDirty = true
     if (result?.updates.some(({ type }) => type === 'deleted')) this.#outboxDirty = true // An edit of it may be queued.
   }
 
@@ -285,7 +371,9 @@ export class Engine {
     const { contacts, approval } = await this.store.contacts.snapshot()
     keys.setContacts(contacts)
     keys.crossSigning = approval && {
-      identity: keyPairOf(contacts.find(({ user }) => user === this.me)), approvalId: approvalIdOf(approval.code), grants: approval.grants.map(({ data }) => data),
+      identity: keyPairOf(contacts.find(({ user }) => user === this.me)),
+      approvalId: approvalIdOf(approval.code),
+      grants: approval.grants.map(({ data }) => data),
     }
   }
 
@@ -295,7 +383,9 @@ export class Engine {
     }
   }
 
-  get #canPoll(): boolean { return this.#isReady && this.#caughtUp && this.#keyRequestsInFlight < KEY_REQUESTS_MAX }
+  get #canPoll(): boolean {
+    return this.#isReady && this.#caughtUp && this.#keyRequestsInFlight < KEY_REQUESTS_MAX
+  }
 
   #pollDevices(keys: Keys): void {
     this.#poller.setPolled(keys.watcher.unapprovedUsers())
@@ -319,20 +409,33 @@ export class Engine {
   /** Every read confirmation passes here, after the batch's messages are stored, whatever caused it. */
   async #addUnreadableRanges(actions: Action[]): Promise<void> {
     for (const action of actions) {
-      if (action.type !== 'sendFrame' || action.frame.type !== 'confirm' || !action.frame.read) continue
-      action.frame.unreadable = await this.store.unreadable(action.frame.conversation, action.frame.seq, this.me)
+      if (action.type !== 'sendFrame' || action.frame.type !== 'confirm' || !action.frame.read)
+        continue
+      action.frame.unreadable = await this.store.unreadable(
+        action.frame.conversation,
+        action.frame.seq,
+        this.me,
+      )
     }
   }
 
   /** Passes an incoming frame through the encryption layer. */
   async #decryptFrame(frame: ServerFrame, keys: Keys): Promise<ServerFrame> {
     switch (frame.type) {
-      case 'deliver': return { ...frame, messages: await keys.decryptIncoming(frame.messages, Date.now()) }
-      case 'page': return { ...frame, messages: keys.sanitizeHistory(frame.messages) }
-      case 'changes': return { ...frame, changes: keys.processChanges(frame.changes) }
-      case 'caughtUp': this.#caughtUp = true; return frame
-      case 'welcome': void this.#loadCrypto(); return frame
-      default: return frame
+      case 'deliver':
+        return { ...frame, messages: await keys.decryptIncoming(frame.messages, Date.now()) }
+      case 'page':
+        return { ...frame, messages: keys.sanitizeHistory(frame.messages) }
+      case 'changes':
+        return { ...frame, changes: keys.processChanges(frame.changes) }
+      case 'caughtUp':
+        this.#caughtUp = true
+        return frame
+      case 'welcome':
+        void this.#loadCrypto()
+        return frame
+      default:
+        return frame
     }
   }
 
@@ -345,9 +448,11 @@ export class Engine {
     const now = Date.now()
     const handshakes: Message[] = []
     for (const entry of entries) {
-      if (entry.type === 'stored') handshakes.push(...[keys.onStored(entry.id, entry.seq, entry.at) ?? []].flat())
+      if (entry.type === 'stored')
+        handshakes.push(...[keys.onStored(entry.id, entry.seq, entry.at) ?? []].flat())
       if (entry.type === 'failed') keys.onRefused(entry.id, undefined, entry.problem, now)
-      if (entry.type === 'ciphertextRefused') keys.onRefused(entry.id, entry.conversation, entry.problem, now)
+      if (entry.type === 'ciphertextRefused')
+        keys.onRefused(entry.id, entry.conversation, entry.problem, now)
     }
     if (handshakes.length > 0) entries.push({ type: 'messages', messages: handshakes })
     // A node that answers a request before it is sent can put several attempts of one message in a batch.
@@ -375,7 +480,10 @@ export class Engine {
 
   async #collectKeyRequests(keys: Keys): Promise<KeyRequest[]> {
     const requests: KeyRequest[] = []
-    while (this.#caughtUp && this.#keyRequestsInFlight + this.#keyResponses.length + requests.length < KEY_REQUESTS_MAX) {
+    while (
+      this.#caughtUp &&
+      this.#keyRequestsInFlight + this.#keyResponses.length + requests.length < KEY_REQUESTS_MAX
+    ) {
       const request = await keys.nextRequest(Date.now(), (id) => this.#decryption.has(id))
       if (!request) break
       requests.push(request)
@@ -394,15 +502,35 @@ export class Engine {
 
   #execute(action: Action): void {
     switch (action.type) {
-      case 'record': break
-      case 'sendFrame': this.#conn?.send(action.frame); break
-      case 'dial': void this.#dial(action.addresses); break
-      case 'disconnect': this.#disconnect(); break
-      case 'invalidateToken': this.rest.invalidateToken(this.#token); break
-      case 'refreshToken': void this.#refreshToken(); break
-      case 'upload': void this.#upload(action.message); break
-      case 'syncList': void this.#syncList(); break
-      case 'emit': this.listener.onLiveEvent(action.update.kind === 'connection' ? { ...action.update, ...this.#connectionInfo() } : action.update)
+      case 'record':
+        break
+      case 'sendFrame':
+        this.#conn?.send(action.frame)
+        break
+      case 'dial':
+        void this.#dial(action.addresses)
+        break
+      case 'disconnect':
+        this.#disconnect()
+        break
+      case 'invalidateToken':
+        this.rest.invalidateToken(this.#token)
+        break
+      case 'refreshToken':
+        void this.#refreshToken()
+        break
+      case 'upload':
+        void this.#upload(action.message)
+        break
+      case 'syncList':
+        void this.#syncList()
+        break
+      case 'emit':
+        this.listener.onLiveEvent(
+          action.update.kind === 'connection'
+            ? { ...action.update, ...this.#connectionInfo() }
+            : action.update,
+        )
     }
   }
 
@@ -420,17 +548,23 @@ export class Engine {
   async #dial(addresses: string[]): Promise<void> {
     let conn: Connection | undefined
     try {
-      const origins = addresses.map((address) => (address ? `https://${address}` : this.rest.origin))
+      const origins = addresses.map((address) =>
+        address ? `https://${address}` : this.rest.origin,
+      )
       conn = await connect(origins, (origin) => this.rest.webTransport(origin), this.network)
       // Refresh the token, if due, at the node that responded.
       const session = await this.rest.session(conn.origin)
       const resume = await this.store.resumeToken()
       // Another device's session gets its own engine.
-      if (session?.device === this.session.device && !this.#stopped) this.#attach(conn, session, resume)
+      if (session?.device === this.session.device && !this.#stopped)
+        this.#attach(conn, session, resume)
       else conn.close()
     } catch (error) {
       conn?.close()
-      this.dispatch({ kind: 'dialFailed', problem: error instanceof SynodError ? error.problem : undefined })
+      this.dispatch({
+        kind: 'dialFailed',
+        problem: error instanceof SynodError ? error.problem : undefined,
+      })
       // A network may pass requests but no connection, and a new device has nothing else to show.
       if (!(await this.store.isListSynced().catch(() => true))) void this.#syncList()
     }
@@ -440,13 +574,21 @@ export class Engine {
     this.#token = session.access
     this.#opened.push(conn)
     // Behind its successor's `opened`, a frame would overtake those that the decryption queue forgets there.
-    conn.onFrame = (frame) => { if (conn === this.#conn && this.#opened.length === 0) this.dispatch({ kind: 'frame', frame }) }
+    conn.onFrame = (frame) => {
+      if (conn === this.#conn && this.#opened.length === 0) this.dispatch({ kind: 'frame', frame })
+    }
     conn.onClose = (code) => {
       if (conn !== this.#conn) return
       this.#conn = undefined
       this.dispatch({ kind: 'closed', code })
     }
-    this.dispatch({ kind: 'opened', token: session.access, resume, renewAt: session.renewAt, transport: conn.transport })
+    this.dispatch({
+      kind: 'opened',
+      token: session.access,
+      resume,
+      renewAt: session.renewAt,
+      transport: conn.transport,
+    })
   }
 
   /** Refreshes the access token for all tabs. */
@@ -472,7 +614,8 @@ export class Engine {
 
   #scheduleListSync(delay: number): void {
     clearTimeout(this.#listTimer)
-    if (this.#conn && !this.#stopped) this.#listTimer = setTimeout(() => void this.#syncList(), delay)
+    if (this.#conn && !this.#stopped)
+      this.#listTimer = setTimeout(() => void this.#syncList(), delay)
   }
 
   /** Fetches the list again if it lacks a conversation that this user has joined. */
@@ -480,7 +623,8 @@ export class Engine {
     for (const { id } of all) this.#awaitingList.delete(id)
     let fewest = Infinity
     for (const [id, attempts] of this.#awaitingList) {
-      if (!complete || attempts + 1 >= LIST_ATTEMPTS_MAX) this.#awaitingList.delete(id) // Its next message adds it.
+      if (!complete || attempts + 1 >= LIST_ATTEMPTS_MAX)
+        this.#awaitingList.delete(id) // Its next message adds it.
       else {
         this.#awaitingList.set(id, attempts + 1)
         fewest = Math.min(fewest, attempts + 1)
@@ -503,7 +647,8 @@ export class Engine {
         this.listener.onStoreChanged([])
       } catch (error) {
         if (this.#stopped) return
-        if (!(error instanceof SynodError) || error.retryable) this.#scheduleListSync(LIST_RETRY_DELAY_MS)
+        if (!(error instanceof SynodError) || error.retryable)
+          this.#scheduleListSync(LIST_RETRY_DELAY_MS)
       }
     }
     this.#isFetchingRoles = false
@@ -560,18 +705,30 @@ export class Engine {
   }
 }
 
-const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are being updated.', { retryable: true })
+const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are being updated.', {
+  retryable: true,
+})
 
 function setsGroupRetention({ type, event }: StoreUpdate): boolean {
-  return type === 'conversation' && event.change?.what.kind === 'retention' && event.conversation.kind !== 'direct'
+  return (
+    type === 'conversation' &&
+    event.change?.what.kind === 'retention' &&
+    event.conversation.kind !== 'direct'
+  )
 }
 
 /** Returns how many events the next batch has. It ends before an `opened`, so that its frames go to the connection they are meant for. */
 function batchLength(events: CoreEvent[]): number {
   let messages = 0
   for (const [at, event] of events.entries()) {
-    if (at === BATCH_EVENTS_MAX || messages >= BATCH_MESSAGES_MAX || (at > 0 && event.kind === 'opened')) return at
-    if (event.kind === 'frame' && event.frame.type === 'deliver') messages += event.frame.messages.length
+    if (
+      at === BATCH_EVENTS_MAX ||
+      messages >= BATCH_MESSAGES_MAX ||
+      (at > 0 && event.kind === 'opened')
+    )
+      return at
+    if (event.kind === 'frame' && event.frame.type === 'deliver')
+      messages += event.frame.messages.length
   }
   return events.length
 }
@@ -580,5 +737,7 @@ function batchLength(events: CoreEvent[]): number {
 function joinedConversations(entry: StoreRecord, me: string): ConversationId[] {
   if (entry.type === 'heads') return entry.heads.map((head) => head.conversation)
   if (entry.type !== 'changes') return []
-  return entry.changes.filter(({ what }) => what.kind === 'added' && what.members.includes(me)).map((change) => change.conversation)
+  return entry.changes
+    .filter(({ what }) => what.kind === 'added' && what.members.includes(me))
+    .map((change) => change.conversation)
 }

@@ -34,7 +34,10 @@ export class SynodError extends Error {
   /** Identifies the request in the node's log. */
   readonly requestId: string | undefined
 
-  constructor(readonly problem: Problem, options?: { cause?: unknown }) {
+  constructor(
+    readonly problem: Problem,
+    options?: { cause?: unknown },
+  ) {
     super(problem.detail, options)
     this.code = problem.code
     this.status = problem.status
@@ -56,7 +59,13 @@ export function invalid(field: string, detail: string): SynodError {
 
 /** It counts as a lost response, since a proxy may have sent it. */
 export function invalidResponse(cause?: unknown): SynodError {
-  return new SynodError(localProblem('unavailable', 'The server sent an invalid response.', { retryable: true, unknown: true }), { cause })
+  return new SynodError(
+    localProblem('unavailable', 'The server sent an invalid response.', {
+      retryable: true,
+      unknown: true,
+    }),
+    { cause },
+  )
 }
 
 export function notInChannel(feature: string): SynodError {
@@ -67,4 +76,6 @@ export const SIGNED_OUT = localProblem('unauthenticated', 'You are signed out.')
 export const CLOSED = localProblem('closed', 'The client is closed.', { unknown: true })
 
 /** Whether the request might succeed with a new access token. */
-export function isAuthProblem({ code }: Problem): boolean { return ['unauthenticated', 'session_ended', 'user_deleted'].includes(code) }
+export function isAuthProblem({ code }: Problem): boolean {
+  return ['unauthenticated', 'session_ended', 'user_deleted'].includes(code)
+}

@@ -25,9 +25,14 @@ export class ExpiryTimer {
   #stopped = false
 
   /** `fetchList` must lead to `onListFetched`, now or after a reconnect. */
-  constructor(private readonly conversations: () => Promise<Conversation[]>, private readonly fetchList: () => void) {}
+  constructor(
+    private readonly conversations: () => Promise<Conversation[]>,
+    private readonly fetchList: () => void,
+  ) {}
 
-  onListFetched(rows: Conversation[]): void { this.#schedule(rows, 0) }
+  onListFetched(rows: Conversation[]): void {
+    this.#schedule(rows, 0)
+  }
 
   onRetentionChanged(): void {
     this.#earlyFetches = FETCHES_AFTER_CHANGE
@@ -43,13 +48,20 @@ export class ExpiryTimer {
   #schedule(rows: Conversation[], waitedMs: number): void {
     clearTimeout(this.#timer)
     // The jitter keeps a channel's members from fetching at once.
-    const delay = this.#earlyFetches > 0 ? INTERVAL_MS_MIN * (0.5 + Math.random()) : Math.min(...rows.map(intervalOf))
-    if (!this.#stopped && delay !== Infinity) this.#timer = setTimeout(() => void this.#check(waitedMs + delay), delay)
+    const delay =
+      this.#earlyFetches > 0
+        ? INTERVAL_MS_MIN * (0.5 + Math.random())
+        : Math.min(...rows.map(intervalOf))
+    if (!this.#stopped && delay !== Infinity)
+      this.#timer = setTimeout(() => void this.#check(waitedMs + delay), delay)
   }
 
   async #check(waitedMs: number): Promise<void> {
     const rows = await this.conversations().catch(() => undefined)
-    const isDue = this.#earlyFetches > 0 || !rows || rows.some((row) => row.last >= row.first && intervalOf(row) <= waitedMs)
+    const isDue =
+      this.#earlyFetches > 0 ||
+      !rows ||
+      rows.some((row) => row.last >= row.first && intervalOf(row) <= waitedMs)
     this.#earlyFetches = Math.max(0, this.#earlyFetches - 1)
     if (!isDue) this.#schedule(rows, waitedMs)
     else if (!this.#stopped) this.fetchList()

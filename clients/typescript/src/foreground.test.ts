@@ -10,14 +10,21 @@ const tabs: Foreground[] = []
 async function request(name: string, ...rest: unknown[]): Promise<void> {
   if (rest.length > 1) return void (await locks.get(name)?.released)
   let drop = () => {}
-  const released = new Promise<void>((resolve) => { drop = resolve }).then(() => locks.delete(name))
+  const released = new Promise<void>((resolve) => {
+    drop = resolve
+  }).then(() => locks.delete(name))
   locks.set(name, { released, drop })
   await (rest[0] as () => unknown)()
   drop()
 }
 
 beforeEach(() => {
-  vi.stubGlobal('navigator', { locks: { request, query: async () => ({ held: [...locks.keys()].map((name) => ({ name, mode: 'exclusive' })) }) } })
+  vi.stubGlobal('navigator', {
+    locks: {
+      request,
+      query: async () => ({ held: [...locks.keys()].map((name) => ({ name, mode: 'exclusive' })) }),
+    },
+  })
 })
 afterEach(() => {
   for (const tab of tabs.splice(0)) tab.close()
@@ -36,8 +43,11 @@ function hiddenLeader(): (isBackground: boolean) => Promise<void> {
   const leader = openTab('shared')
   leader.setBackground(true)
   let state: boolean | undefined
-  leader.observe((isBackground) => { state = isBackground })
-  return (isBackground) => vi.waitFor(() => expect(state).toBe(isBackground), { timeout: 30_000, interval: 5 })
+  leader.observe((isBackground) => {
+    state = isBackground
+  })
+  return (isBackground) =>
+    vi.waitFor(() => expect(state).toBe(isBackground), { timeout: 30_000, interval: 5 })
 }
 
 test('the connection is in the background only while every tab is', async () => {
@@ -70,10 +80,13 @@ test('a tab that closes or crashes does not keep the connection in the foregroun
 test('a tab follows the visibility of its page unless the application has set its state', () => {
   const page = Object.assign(new EventTarget(), { visibilityState: 'hidden' })
   vi.stubGlobal('document', page)
-  const show = (visibilityState: string) => Object.assign(page, { visibilityState }).dispatchEvent(new Event('visibilitychange'))
+  const show = (visibilityState: string) =>
+    Object.assign(page, { visibilityState }).dispatchEvent(new Event('visibilitychange'))
   const tab = openTab(undefined)
   let state: boolean | undefined
-  tab.observe((isBackground) => { state = isBackground })
+  tab.observe((isBackground) => {
+    state = isBackground
+  })
   expect(state).toBe(true)
   show('visible')
   expect(state).toBe(false)

@@ -25,7 +25,10 @@ export class Foreground {
       this.#channel = new BroadcastChannel(this.#prefix)
       this.#channel.onmessage = () => this.#check()
     }
-    if (typeof document !== 'undefined') document.addEventListener('visibilitychange', () => this.#update(), { signal: this.#listening.signal })
+    if (typeof document !== 'undefined')
+      document.addEventListener('visibilitychange', () => this.#update(), {
+        signal: this.#listening.signal,
+      })
     this.#update()
   }
 
@@ -59,7 +62,11 @@ export class Foreground {
     this.#channel = undefined
   }
 
-  get #isBackground(): boolean { return this.#override ?? (typeof document !== 'undefined' && document.visibilityState === 'hidden') }
+  get #isBackground(): boolean {
+    return (
+      this.#override ?? (typeof document !== 'undefined' && document.visibilityState === 'hidden')
+    )
+  }
 
   #update(): void {
     if (this.#listening.signal.aborted) return
@@ -67,11 +74,15 @@ export class Foreground {
       this.#release?.()
       this.#release = undefined
     } else if (this.#prefix !== undefined && !this.#release) {
-      const released = new Promise<void>((resolve) => { this.#release = resolve })
-      navigator.locks.request(this.#prefix + generateId(), () => {
-        this.#channel?.postMessage(null)
-        return released
-      }).catch(ignoreUnloading)
+      const released = new Promise<void>((resolve) => {
+        this.#release = resolve
+      })
+      navigator.locks
+        .request(this.#prefix + generateId(), () => {
+          this.#channel?.postMessage(null)
+          return released
+        })
+        .catch(ignoreUnloading)
     }
     this.#check()
   }
@@ -85,7 +96,9 @@ export class Foreground {
     void (async () => {
       const { held = [] } = await navigator.locks.query()
       if (signal.aborted) return
-      const name = held.find((lock) => lock.mode === 'exclusive' && lock.name?.startsWith(prefix))?.name
+      const name = held.find(
+        (lock) => lock.mode === 'exclusive' && lock.name?.startsWith(prefix),
+      )?.name
       listener(name === undefined)
       if (name === undefined) return
       await navigator.locks.request(name, { mode: 'shared', signal }, () => {})

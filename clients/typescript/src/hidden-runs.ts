@@ -23,20 +23,31 @@ export class HiddenRuns {
 
   /** Returns the index of a message in the history without the skipped ones. A skipped one has that of the next. */
   indexOf(seq: number): number {
-    return this.skipped.reduce((index, { first, last }) => index - Math.max(0, Math.min(seq, last + 1) - first), seq)
+    return this.skipped.reduce(
+      (index, { first, last }) => index - Math.max(0, Math.min(seq, last + 1) - first),
+      seq,
+    )
   }
 
   /** The inverse of `indexOf`. */
-  seqAt(index: number): number { return this.skipped.reduce((seq, { first, last }) => (seq >= first ? seq + last - first + 1 : seq), index) }
+  seqAt(index: number): number {
+    return this.skipped.reduce(
+      (seq, { first, last }) => (seq >= first ? seq + last - first + 1 : seq),
+      index,
+    )
+  }
 
   /** Returns the `seq` that is `count` messages later, not counting skipped ones. */
-  advance(seq: number, count: number): number { return this.seqAt(this.indexOf(seq) + count) }
+  advance(seq: number, count: number): number {
+    return this.seqAt(this.indexOf(seq) + count)
+  }
 
   /** @internal Forgets the runs that a delivery may have decrypted, or all after a rewritten history. Returns whether there were any. */
   invalidate({ announced = 0, last }: Conversation): boolean {
     const [count, from] = [this.skipped.length, this.#delivered]
     if (announced < from || last < this.#last) this.skipped = []
-    else if (announced > from) this.skipped = this.skipped.filter((range) => range.last <= from || range.first > announced)
+    else if (announced > from)
+      this.skipped = this.skipped.filter((range) => range.last <= from || range.first > announced)
     this.#delivered = announced
     this.#last = last
     return this.skipped.length < count
@@ -44,7 +55,8 @@ export class HiddenRuns {
 
   /** Forgets the runs outside a window, once there are more than `count`. */
   prune(count: number, from: number, until: number): void {
-    if (this.skipped.length > count) this.skipped = this.skipped.filter(({ first, last }) => last + 1 >= from && first <= until)
+    if (this.skipped.length > count)
+      this.skipped = this.skipped.filter(({ first, last }) => last + 1 >= from && first <= until)
   }
 
   /** Records the long runs among a window's ascending `messages`. Returns whether there were any. */
@@ -52,12 +64,14 @@ export class HiddenRuns {
     const runs: (SeqRange & { count: number })[] = []
     for (const { seq } of messages.filter((message) => source.isHidden(message))) {
       const run = runs.at(-1)
-      if (run && this.advance(run.last, 1) === seq) Object.assign(run, { last: seq, count: run.count + 1 })
+      if (run && this.advance(run.last, 1) === seq)
+        Object.assign(run, { last: seq, count: run.count + 1 })
       else runs.push({ first: seq, last: seq, count: 1 })
     }
     const long = runs.filter(({ count }) => count >= RUN_MESSAGES_MIN)
     for (const run of long) {
-      const first = run.first === messages[0]?.seq ? await findEnd(source, run.first, -1) : run.first
+      const first =
+        run.first === messages[0]?.seq ? await findEnd(source, run.first, -1) : run.first
       const last = run.last === messages.at(-1)?.seq ? await findEnd(source, run.last, 1) : run.last
       this.#add(first + 1, last - 1)
     }
@@ -65,9 +79,19 @@ export class HiddenRuns {
   }
 
   #add(first: number, last: number): void {
-    const [before, after] = [this.skipped.filter((range) => range.last < first), this.skipped.filter((range) => range.first > last)]
+    const [before, after] = [
+      this.skipped.filter((range) => range.last < first),
+      this.skipped.filter((range) => range.first > last),
+    ]
     const merged = this.skipped.slice(before.length, this.skipped.length - after.length)
-    this.skipped = [...before, { first: Math.min(first, merged[0]?.first ?? first), last: Math.max(last, merged.at(-1)?.last ?? last) }, ...after]
+    this.skipped = [
+      ...before,
+      {
+        first: Math.min(first, merged[0]?.first ?? first),
+        last: Math.max(last, merged.at(-1)?.last ?? last),
+      },
+      ...after,
+    ]
   }
 }
 
@@ -75,7 +99,8 @@ export class HiddenRuns {
 async function findEnd(source: RunSource, seq: number, direction: 1 | -1): Promise<number> {
   for (let chunks = 0; chunks < CHUNKS_MAX; chunks += 1) {
     const [start, chunk] = [seq, await source.chunk(direction < 0 ? seq : seq + CHUNK_ROWS + 1)]
-    for (const message of direction < 0 ? chunk : chunk.toReversed()) if (message.seq === seq + direction && source.isHidden(message)) seq = message.seq
+    for (const message of direction < 0 ? chunk : chunk.toReversed())
+      if (message.seq === seq + direction && source.isHidden(message)) seq = message.seq
     if (Math.abs(seq - start) < CHUNK_ROWS) break
   }
   return seq

@@ -15,7 +15,8 @@ const NAME_FIELDS = new Set(['name', 'displayName', 'deviceName'])
 
 /** Returns the origin of a node's URL. */
 export function parseOrigin(url: string): string {
-  if (!/^https?:\/\/[^/\s]/.test(url)) throw invalid('url', 'must be the address of a node, such as https://chat.example.com')
+  if (!/^https?:\/\/[^/\s]/.test(url))
+    throw invalid('url', 'must be the address of a node, such as https://chat.example.com')
   return new URL(url).origin
 }
 
@@ -31,7 +32,9 @@ const MEMBER_BATCH_MAX = 1_000
 /** Splits a list of users into the lists of one or more requests. */
 export function memberBatches(members: string[]): string[][] {
   const count = Math.max(1, Math.ceil(members.length / MEMBER_BATCH_MAX))
-  return Array.from({ length: count }, (_, at) => members.slice(at * MEMBER_BATCH_MAX, (at + 1) * MEMBER_BATCH_MAX))
+  return Array.from({ length: count }, (_, at) =>
+    members.slice(at * MEMBER_BATCH_MAX, (at + 1) * MEMBER_BATCH_MAX),
+  )
 }
 
 export interface FetchOptions {
@@ -44,7 +47,12 @@ export interface FetchOptions {
 }
 
 /** Returns the response whatever its status. */
-export async function fetchResponse(network: Pick<Network, 'fetch'>, url: string, init: RequestInit, options: FetchOptions = {}): Promise<Response> {
+export async function fetchResponse(
+  network: Pick<Network, 'fetch'>,
+  url: string,
+  init: RequestInit,
+  options: FetchOptions = {},
+): Promise<Response> {
   const { timeoutMs = REQUEST_TIMEOUT_MS, isStream, bytesMax = Infinity } = options
   const controller = new AbortController()
   const abort = () => controller.abort()
@@ -66,7 +74,10 @@ export async function fetchResponse(network: Pick<Network, 'fetch'>, url: string
       if (bytes > bytesMax) throw new RangeError(`the response has more than ${bytesMax} bytes`)
       parts.push(part.value)
     }
-    return new Response(parts.length > 0 ? new Blob(parts) : null, { status: response.status, headers: [...response.headers] })
+    return new Response(parts.length > 0 ? new Blob(parts) : null, {
+      status: response.status,
+      headers: [...response.headers],
+    })
   } catch (cause) {
     abort()
     throw unreachable(cause)
@@ -80,16 +91,26 @@ const CONNECT_ERROR_CODES = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'UND_ERR_
 
 export function unreachable(cause: unknown): SynodError {
   // Node.js gives the reason, such as an untrusted certificate, as the cause of its error.
-  const { message, code = '' } = (cause as { cause?: { message?: string; code?: string } } | undefined)?.cause ?? {}
+  const { message, code = '' } =
+    (cause as { cause?: { message?: string; code?: string } } | undefined)?.cause ?? {}
   const detail = `The server cannot be reached${message ? `: ${message}` : ''}.`
-  return new SynodError(localProblem('unavailable', detail, { retryable: true, unknown: !CONNECT_ERROR_CODES.includes(code) }), { cause })
+  return new SynodError(
+    localProblem('unavailable', detail, {
+      retryable: true,
+      unknown: !CONNECT_ERROR_CODES.includes(code),
+    }),
+    { cause },
+  )
 }
 
 /**
  * Reads a JSON body, bounds the names in it, and passes it to `convert`. A body that is malformed or too
  * complex, or for which `convert` throws, counts as a lost response.
  */
-export async function readJson<Body, Result = Body>(response: Response, convert = (body: Body) => body as unknown as Result): Promise<Result> {
+export async function readJson<Body, Result = Body>(
+  response: Response,
+  convert = (body: Body) => body as unknown as Result,
+): Promise<Result> {
   try {
     const text = await response.text()
     checkComplexity(text)
@@ -113,7 +134,8 @@ function checkComplexity(json: string): void {
     else if (char === '[' || char === '{') depth += 1
     else if (char === ']' || char === '}') depth -= 1
     if (char === ',' || char === '[' || char === '{') values += 1
-    if (depth > JSON_DEPTH_MAX || values > JSON_VALUES_MAX) throw new RangeError('the JSON is too complex')
+    if (depth > JSON_DEPTH_MAX || values > JSON_VALUES_MAX)
+      throw new RangeError('the JSON is too complex')
   }
 }
 
@@ -131,14 +153,38 @@ function boundNames(value: unknown): void {
 export async function readError(response: Response): Promise<SynodError> {
   const { status } = response
   const requestId = response.headers.get('x-request-id') ?? undefined
-  const found = await readJson(response).catch(() => undefined) as (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & { retry_after_ms?: number; expected?: number; line?: number }) | undefined
+  const found = (await readJson(response).catch(() => undefined)) as
+    | (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & {
+        retry_after_ms?: number
+        expected?: number
+        line?: number
+      })
+    | undefined
   if (typeof found?.code !== 'string') {
-    return new SynodError(localProblem('unavailable', `The server answered ${status}.`, { retryable: status >= 500, unknown: true, status, requestId }))
+    return new SynodError(
+      localProblem('unavailable', `The server answered ${status}.`, {
+        retryable: status >= 500,
+        unknown: true,
+        status,
+        requestId,
+      }),
+    )
   }
   const { code, field, line } = found
   const detail = boundText(found.detail)
   const retryAfter = boundCount(found.retry_after_ms, TIMER_MS_MAX)
   // A retry queries the upload's offset first.
   const retryable = found.retryable || code === 'offset_mismatch'
-  return new SynodError({ code, detail, retryable, retryAfter, unknown: code === 'unknown_outcome', expected: found.expected ?? 0, status, field, line, requestId })
+  return new SynodError({
+    code,
+    detail,
+    retryable,
+    retryAfter,
+    unknown: code === 'unknown_outcome',
+    expected: found.expected ?? 0,
+    status,
+    field,
+    line,
+    requestId,
+  })
 }

@@ -9,24 +9,35 @@ import { nonSecretRandomBytes } from './runtime.js'
 export type ConversationId = string
 
 /** The other side of a conversation. `name` is the id of a user or of a group. */
-export interface Peer { kind: 'direct' | 'group'; name: string }
+export interface Peer {
+  kind: 'direct' | 'group'
+  name: string
+}
 
 /** Names the direct conversation with a user. */
-export function direct(userId: string): Peer { return { kind: 'direct', name: userId } }
+export function direct(userId: string): Peer {
+  return { kind: 'direct', name: userId }
+}
 
 /** Names the conversation of a group or channel. */
-export function group(groupId: string): Peer { return { kind: 'group', name: groupId } }
+export function group(groupId: string): Peer {
+  return { kind: 'group', name: groupId }
+}
 
 /** Whether `id` can be the id of a user or group: 1 to 255 printable ASCII characters without spaces. */
-export function isValidId(id: unknown): boolean { return typeof id === 'string' && /^(?!\.\.?$)[!-~]{1,255}$/.test(id) }
+export function isValidId(id: unknown): boolean {
+  return typeof id === 'string' && /^(?!\.\.?$)[!-~]{1,255}$/.test(id)
+}
 
 export function checkName(field: string, name: unknown): void {
-  if (!isValidId(name)) throw invalid(field, 'must be 1 to 255 printable ASCII characters without spaces')
+  if (!isValidId(name))
+    throw invalid(field, 'must be 1 to 255 printable ASCII characters without spaces')
 }
 
 /** Returns a plain copy of a caller's peer, which can be stored. */
 export function checkPeer(peer: Peer): Peer {
-  if (peer?.kind !== 'direct' && peer?.kind !== 'group') throw invalid('peer', 'must be direct(userId) or group(groupId)')
+  if (peer?.kind !== 'direct' && peer?.kind !== 'group')
+    throw invalid('peer', 'must be direct(userId) or group(groupId)')
   checkName('peer.name', peer.name)
   return { kind: peer.kind, name: peer.name }
 }
@@ -61,7 +72,9 @@ export function generateId(): string {
  * The first 6 bytes of the SHA-256 of a message id, big-endian (docs/reference/protocol.md, Sender order).
  */
 export function fingerprint(messageId: string): number {
-  return sha256(utf8.encode(messageId)).subarray(0, 6).reduce((sum, byte) => sum * 256 + byte, 0)
+  return sha256(utf8.encode(messageId))
+    .subarray(0, 6)
+    .reduce((sum, byte) => sum * 256 + byte, 0)
 }
 
 /** Returns the id of the conversation between `me` and a user, or of a group. */

@@ -16,13 +16,31 @@ export type { NotificationContent, NotificationWorker } from './notification.js'
 export { Notifier, type NotifierOptions } from './notifier.js'
 export type { PushWorker } from './push-subscription.js'
 export {
-  assetId, isByBackend, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type NewDevice,
-  type PendingMessage, type Reaction, type SeqRange, type UnapprovedDevice,
+  assetId,
+  isByBackend,
+  type Attachment,
+  type Change,
+  type Conversation,
+  type CustomData,
+  type EncryptionStatus,
+  type Message,
+  type NewDevice,
+  type PendingMessage,
+  type Reaction,
+  type SeqRange,
+  type UnapprovedDevice,
 } from './records.js'
 export { deliveryState, type DeliveryState } from './receipts.js'
 export { indexedDbStorage } from './storage/indexed-db.js'
 export { keyValueStorage, type KeyValueStore } from './storage/key-value.js'
 export { memoryStorage } from './storage/memory.js'
-export { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
+export {
+  TABLES,
+  type ClientStorage,
+  type KeyRange,
+  type Table,
+  type Transaction,
+  type TransactionMode,
+} from './storage/storage.js'
 export { limitGraphemes } from './text.js'
 export type * from './types.js'

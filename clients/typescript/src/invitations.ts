@@ -7,9 +7,16 @@ import { groupPath, type RestClient } from './rest.js'
 import type { Store } from './store.js'
 
 /** Whoever has `token` can join until `expiresAt`, in milliseconds since the Unix epoch. */
-export interface Invitation { groupId: string; token: string; expiresAt: number }
+export interface Invitation {
+  groupId: string
+  token: string
+  expiresAt: number
+}
 /** The name of the group or channel, and the id of the user who invites. */
-export interface InvitationPreview { name: string; by: string }
+export interface InvitationPreview {
+  name: string
+  by: string
+}
 
 /** The most invitations that a device remembers; it forgets the oldest. */
 const REMEMBERED_MAX = 500
@@ -18,27 +25,41 @@ const TOKEN = /^[\w-]{1,2000}\.[\w-]{86}$/
 /** Calls with a token reject with `no_such_invitation` if it is malformed or altered. */
 export class Invitations {
   /** @internal */
-  constructor(private readonly rest: Pick<RestClient, 'call'>, private readonly store: Store, private readonly syncList: () => Promise<void>) {}
+  constructor(
+    private readonly rest: Pick<RestClient, 'call'>,
+    private readonly store: Store,
+    private readonly syncList: () => Promise<void>,
+  ) {}
 
   /** Creates an invitation that lasts a week by default, and 30 days at most. Needs an owner or admin. */
   async create(groupId: string, { ttlSeconds }: { ttlSeconds?: number } = {}): Promise<Invitation> {
     const path = `${groupPath(groupId)}/invitations`
-    const { token, expiresAt } = await this.rest.call<{ token: string; expiresAt: string }>('POST', path, { ttl: ttlSeconds })
+    const { token, expiresAt } = await this.rest.call<{ token: string; expiresAt: string }>(
+      'POST',
+      path,
+      { ttl: ttlSeconds },
+    )
     const invitation = { groupId, token, expiresAt: Date.parse(expiresAt) }
-    await this.store.updateList('invitations', (all) => [invitation, ...all.filter((old) => old.token !== token)].slice(0, REMEMBERED_MAX))
+    await this.store.updateList('invitations', (all) =>
+      [invitation, ...all.filter((old) => old.token !== token)].slice(0, REMEMBERED_MAX),
+    )
     return invitation
   }
 
   /** Returns the invitations that this device created and has not revoked, newest first, without expired ones. */
   async list(groupId: string): Promise<Invitation[]> {
-    return (await this.store.list('invitations')).filter((one) => one.groupId === groupId && one.expiresAt > Date.now())
+    return (await this.store.list('invitations')).filter(
+      (one) => one.groupId === groupId && one.expiresAt > Date.now(),
+    )
   }
 
   /** Revokes an invitation of this user or, as an owner or admin, of anyone. Users who have accepted it stay. */
   async revoke(token: string): Promise<void> {
-    await this.rest.call('DELETE', `/v1/invitations/${checkToken(token)}`).catch((error: unknown) => {
-      if (!(error instanceof SynodError) || error.code !== 'invitation_expired') throw error
-    })
+    await this.rest
+      .call('DELETE', `/v1/invitations/${checkToken(token)}`)
+      .catch((error: unknown) => {
+        if (!(error instanceof SynodError) || error.code !== 'invitation_expired') throw error
+      })
     await this.store.updateList('invitations', (all) => all.filter((one) => one.token !== token))
   }
 
@@ -46,11 +67,15 @@ export class Invitations {
    * Tells where an invitation leads, without joining. Like `accept`, it rejects with `invitation_expired`,
    * `invitation_revoked`, `inviter_not_allowed`, `banned`, or `not_allowed` if this user was removed since.
    */
-  async preview(token: string): Promise<InvitationPreview> { return this.rest.call('GET', `/v1/invitations/${checkToken(token)}`) }
+  async preview(token: string): Promise<InvitationPreview> {
+    return this.rest.call('GET', `/v1/invitations/${checkToken(token)}`)
+  }
 
   /** Joins the group or channel. It has no effect on a member. */
   async accept(token: string): Promise<Peer> {
-    const { groupId } = await this.rest.call<{ groupId: string }>('POST', '/v1/invitations', { token: checkToken(token) })
+    const { groupId } = await this.rest.call<{ groupId: string }>('POST', '/v1/invitations', {
+      token: checkToken(token),
+    })
     await this.syncList().catch(() => {}) // The connection reports the new conversation too.
     return group(groupId)
   }

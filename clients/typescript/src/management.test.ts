@@ -11,19 +11,38 @@ import { Store } from './store.js'
 
 const team = group('team')
 const ID = deriveConversationId('alice', team)
-const listed = (over: Partial<Conversation> = {}): Conversation => ({ ...newConversation(ID, team), ...over })
+const listed = (over: Partial<Conversation> = {}): Conversation => ({
+  ...newConversation(ID, team),
+  ...over,
+})
 function message(seq: number, over: Partial<Message> = {}): Message {
   return {
-    conversation: ID, seq, sender: 'bob', peer: team, messageId: `m${seq}`, at: seq, text: `${seq}`,
-    uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], ...over,
+    conversation: ID,
+    seq,
+    sender: 'bob',
+    peer: team,
+    messageId: `m${seq}`,
+    at: seq,
+    text: `${seq}`,
+    uris: [],
+    replyTo: 0,
+    edits: 0,
+    deleted: false,
+    reactions: [],
+    ...over,
   }
 }
 
 let store: Store
 const row = async () => (await store.conversation(ID))!
-const deliver = (...messages: Message[]) => store.record([{ type: 'messages', messages }], 'alice', '1')
+const deliver = (...messages: Message[]) =>
+  store.record([{ type: 'messages', messages }], 'alice', '1')
 function change(number: number, what: Change['what'], by = 'carol') {
-  return store.record([{ type: 'changes', changes: [{ conversation: ID, number, after: 0, by, at: 0, what }] }], 'alice', '1')
+  return store.record(
+    [{ type: 'changes', changes: [{ conversation: ID, number, after: 0, by, at: 0, what }] }],
+    'alice',
+    '1',
+  )
 }
 
 beforeEach(async () => {
@@ -31,7 +50,9 @@ beforeEach(async () => {
   await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
   await store.mergeList([listed()], true, 0)
 })
-afterEach(() => { vi.useRealTimers() })
+afterEach(() => {
+  vi.useRealTimers()
+})
 
 test('the role in a group follows its changes, outlasts an older fetch, and ends with the membership', async () => {
   await store.saveRole(ID, { role: 'member', name: 'Team', memberCount: 3 }, 0)
@@ -50,7 +71,11 @@ test("a deletion names the admin, also if a copy showed it first, but not the me
   await change(2, { kind: 'deleted', seq: 2 }, 'bob')
   await change(3, { kind: 'deleted', seq: 3 })
   await deliver(message(1, { deleted: true, text: '' }))
-  expect((await store.latestMessages(ID, 9)).map(({ deletedBy }) => deletedBy)).toEqual(['carol', undefined, 'carol'])
+  expect((await store.latestMessages(ID, 9)).map(({ deletedBy }) => deletedBy)).toEqual([
+    'carol',
+    undefined,
+    'carol',
+  ])
 })
 
 describe('retention', () => {
@@ -68,12 +93,17 @@ describe('retention', () => {
     for (const uri of uris) await store.cacheFile(uri, new Blob(['x']), 0)
     await store.mergeList([listed({ first: 2, last: 3 })], true, 0)
     await change(1, { kind: 'deleted', seq: 2 })
-    expect(await Promise.all(uris.map(async (uri) => (await store.file(uri)) !== undefined))).toEqual([false, false, true])
+    expect(
+      await Promise.all(uris.map(async (uri) => (await store.file(uri)) !== undefined)),
+    ).toEqual([false, false, true])
   })
 
   test('the list is fetched only for a group that has messages to expire, at the interval of its period', async () => {
     vi.useFakeTimers()
-    const [empty, direct] = [listed({ retention: 1, first: 5, last: 4 }), listed({ retention: 1, last: 4, peer: { kind: 'direct', name: 'bob' } })]
+    const [empty, direct] = [
+      listed({ retention: 1, first: 5, last: 4 }),
+      listed({ retention: 1, last: 4, peer: { kind: 'direct', name: 'bob' } }),
+    ]
     const rows = [empty, direct, listed({ retention: 3_600, last: 1 })]
     const fetchList = vi.fn(() => timer.onListFetched(rows))
     const timer: ExpiryTimer = new ExpiryTimer(async () => rows, fetchList)
@@ -92,10 +122,17 @@ describe('invitations', () => {
   const token = (payload: string) => `${payload}.${'s'.repeat(86)}`
   const call = vi.fn()
   const invitations = () => new Invitations({ call }, store, async () => {})
-  beforeEach(() => { call.mockReset().mockResolvedValue(undefined) })
+  beforeEach(() => {
+    call.mockReset().mockResolvedValue(undefined)
+  })
 
   test('a device lists its own invitations to a group until they expire or are revoked', async () => {
-    for (const [groupId, payload, year] of [['team', 'a', 2999], ['team', 'b', 2999], ['team', 'c', 2001], ['other', 'd', 2999]] as const) {
+    for (const [groupId, payload, year] of [
+      ['team', 'a', 2999],
+      ['team', 'b', 2999],
+      ['team', 'c', 2001],
+      ['other', 'd', 2999],
+    ] as const) {
       call.mockResolvedValueOnce({ token: token(payload), expiresAt: `${year}-01-01T00:00:00Z` })
       await invitations().create(groupId)
     }
@@ -108,9 +145,17 @@ describe('invitations', () => {
   })
 
   test('a malformed token causes no request', async () => {
-    for (const hostile of ['', '..', '../sessions/current', `../${token('a')}`, `${token('a')}?x`]) {
+    for (const hostile of [
+      '',
+      '..',
+      '../sessions/current',
+      `../${token('a')}`,
+      `${token('a')}?x`,
+    ]) {
       for (const method of ['preview', 'accept', 'revoke'] as const) {
-        await expect(invitations()[method](hostile)).rejects.toMatchObject({ code: 'no_such_invitation' })
+        await expect(invitations()[method](hostile)).rejects.toMatchObject({
+          code: 'no_such_invitation',
+        })
       }
     }
     expect(call).not.toHaveBeenCalled()

@@ -13,7 +13,11 @@ const BEFORE_NON_MENTION = /[A-Za-z0-9@/]/
 const ID_CONTINUATION = /[._\-=+/|@]{0,8}[A-Za-z0-9]/y
 
 /** Returns which of `userIds` the `@` at `index` of `text` mentions; the longest, if several fit. */
-export function mentionAt(text: string, index: number, userIds: readonly string[]): string | undefined {
+export function mentionAt(
+  text: string,
+  index: number,
+  userIds: readonly string[],
+): string | undefined {
   if (text[index] !== '@' || BEFORE_NON_MENTION.test(text.charAt(index - 1))) return undefined
   let found: string | undefined
   for (const userId of userIds) {
@@ -33,6 +37,7 @@ export function sanitizeMentions(mentions: readonly string[] = []): string[] | u
 /** Returns a caller's list as the cluster stores it: sorted, and without duplicates. */
 export function checkMentions(mentions: readonly string[] = []): string[] | undefined {
   const distinct = Array.isArray(mentions) ? [...new Set<string>(mentions)] : undefined
-  if (!distinct?.every(isValidId) || distinct.length > MENTIONS_MAX) throw invalid('mentions', `must be at most ${MENTIONS_MAX} user ids`)
+  if (!distinct?.every(isValidId) || distinct.length > MENTIONS_MAX)
+    throw invalid('mentions', `must be at most ${MENTIONS_MAX} user ids`)
   return sanitizeMentions(distinct)
 }

@@ -22,11 +22,30 @@ let store: Store
 
 function stub(seq: number, over: Partial<Message> = {}): Message {
   const content = { text: '', uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [] }
-  return { conversation: ID, seq, sender: 'ben', peer, messageId: `m${seq}`, at: seq, encryption: 'before', ...content, ...over }
+  return {
+    conversation: ID,
+    seq,
+    sender: 'ben',
+    peer,
+    messageId: `m${seq}`,
+    at: seq,
+    encryption: 'before',
+    ...content,
+    ...over,
+  }
 }
 function opened(seq: number, text: string, relation?: Partial<Relation>, sender = 'ben'): Message {
   const body = encodeBody({
-    id: '', conversation: ID, peer, order: 0, place: 0, text, replyTo: 0, files: [], at: 0, tried: true,
+    id: '',
+    conversation: ID,
+    peer,
+    order: 0,
+    place: 0,
+    text,
+    replyTo: 0,
+    files: [],
+    at: 0,
+    tried: true,
     relation: relation && { kind: 'edit', seq: 2, sender: 'ben', messageId: 'm2', ...relation },
   })
   return stub(seq, { ...decodeBody(body), body, sender, encryption: 'opened' })
@@ -34,11 +53,20 @@ function opened(seq: number, text: string, relation?: Partial<Relation>, sender 
 const record = (...entries: StoreRecord[]) => store.record(entries, 'anna', '1')
 const receive = (...messages: Message[]) => record({ type: 'messages', messages })
 const stored = async (seq: number) => (await store.latestMessages(ID, 1, seq + 1))[0]!
-const remove = (seq: number) => record({ type: 'changes', changes: [{ conversation: ID, number: seq, after: 0, by: 'ben', at: 0, what: { kind: 'deleted', seq } }] })
-const list = (over = {}) => store.mergeList([{ ...newConversation(ID, peer), encrypted: true, ...over }], true, 0)
+const remove = (seq: number) =>
+  record({
+    type: 'changes',
+    changes: [
+      { conversation: ID, number: seq, after: 0, by: 'ben', at: 0, what: { kind: 'deleted', seq } },
+    ],
+  })
+const list = (over = {}) =>
+  store.mergeList([{ ...newConversation(ID, peer), encrypted: true, ...over }], true, 0)
 const seqsOf = (ids: string[]) => ids.map((id) => parseInt(id.slice(-16), 16))
 const download = ({ conversation, seq, sender, messageId, body }: Message) => {
-  return store.backup.addDownloads('k', 'anna', [{ id: '', content: { conversation, seq, sender, messageId, body: body! } }])
+  return store.backup.addDownloads('k', 'anna', [
+    { id: '', content: { conversation, seq, sender, messageId, body: body! } },
+  ])
 }
 
 beforeEach(async () => {
@@ -50,25 +78,53 @@ beforeEach(async () => {
 
 describe('relations', () => {
   const reaction = { kind: 'reaction' as const }
-  const history = [opened(2, 'one'), opened(3, 'two', {}), opened(4, 'three', {}), opened(5, '👍', reaction, 'eve'), opened(6, '🙏', reaction, 'eve')]
+  const history = [
+    opened(2, 'one'),
+    opened(3, 'two', {}),
+    opened(4, 'three', {}),
+    opened(5, '👍', reaction, 'eve'),
+    opened(6, '🙏', reaction, 'eve'),
+  ]
 
-  test.each([[0, 1, 2, 3, 4], [4, 3, 2, 1, 0], [2, 4, 0, 1, 3]])('the last one counts in the order of arrival %i %i %i %i %i', async (...order) => {
+  test.each([
+    [0, 1, 2, 3, 4],
+    [4, 3, 2, 1, 0],
+    [2, 4, 0, 1, 3],
+  ])('the last one counts in the order of arrival %i %i %i %i %i', async (...order) => {
     for (const at of order) await receive(history[at]!)
     await receive(stub(2, { reactions: [{ user: 'node', text: 'forged' }] }))
-    expect(await stored(2)).toMatchObject({ text: 'three', reactions: [{ user: 'eve', text: '🙏' }] })
+    expect(await stored(2)).toMatchObject({
+      text: 'three',
+      reactions: [{ user: 'eve', text: '🙏' }],
+    })
     expect((await store.conversation(ID))?.lastMessage?.text).toBe('three')
   })
 
   test('hostile ones are ignored', async () => {
     const target = (seq: number) => ({ ...reaction, seq, messageId: `m${seq}` })
     const { updates } = await receive(
-      stub(1, { encryption: 'beginning' }), opened(2, 'one'), opened(3, 'foreign', {}, 'eve'), opened(4, 'misnamed', { sender: 'eve' }, 'eve'),
-      opened(5, 'redirected', { messageId: 'other' }), opened(6, 'x'.repeat(65), reaction), opened(7, 'unknown', { kind: 'unknown' }),
-      opened(8, 'handshake', target(1)), opened(9, 'relation', target(3)), opened(10, 'itself', target(10)), opened(11, 'later', target(12)),
+      stub(1, { encryption: 'beginning' }),
+      opened(2, 'one'),
+      opened(3, 'foreign', {}, 'eve'),
+      opened(4, 'misnamed', { sender: 'eve' }, 'eve'),
+      opened(5, 'redirected', { messageId: 'other' }),
+      opened(6, 'x'.repeat(65), reaction),
+      opened(7, 'unknown', { kind: 'unknown' }),
+      opened(8, 'handshake', target(1)),
+      opened(9, 'relation', target(3)),
+      opened(10, 'itself', target(10)),
+      opened(11, 'later', target(12)),
       { ...opened(12, 'shown'), silent: true },
     )
-    expect(updates).toMatchObject([{ event: { message: { text: 'one' } } }, { event: { message: { text: 'shown' } } }])
-    expect((await store.latestMessages(ID, 20)).filter(({ edits, reactions }) => edits > 0 || reactions.length > 0)).toEqual([])
+    expect(updates).toMatchObject([
+      { event: { message: { text: 'one' } } },
+      { event: { message: { text: 'shown' } } },
+    ])
+    expect(
+      (await store.latestMessages(ID, 20)).filter(
+        ({ edits, reactions }) => edits > 0 || reactions.length > 0,
+      ),
+    ).toEqual([])
   })
 
   test('deleting one undoes it', async () => {
@@ -83,7 +139,10 @@ describe('relations', () => {
     await remove(2)
     await receive(history[4]!)
     expect((await store.latestMessages(ID, 9)).map(({ text }) => text).join('')).toBe('')
-    expect([await store.backup.hasPlaintexts(), await store.backup.nextUploads()]).toEqual([false, []])
+    expect([await store.backup.hasPlaintexts(), await store.backup.nextUploads()]).toEqual([
+      false,
+      [],
+    ])
     expect(seqsOf(await store.backup.nextDeletions())).toEqual([2, 3, 4, 5, 6])
   })
 
@@ -92,7 +151,10 @@ describe('relations', () => {
     await list(listed)
     await receive(...history.slice(0, 3))
     await list(listed)
-    expect(await store.conversation(ID)).toMatchObject({ unread: 1, lastMessage: { seq: 2, text: 'three' } })
+    expect(await store.conversation(ID)).toMatchObject({
+      unread: 1,
+      lastMessage: { seq: 2, text: 'three' },
+    })
   })
 
   test('an operation that encryption overtook is queued again as one', async () => {
@@ -100,7 +162,10 @@ describe('relations', () => {
     await receive(stub(2, { conversation, encryption: undefined }))
     await store.enqueueOp({ id: 'op', conversation, seq: 2, kind: 'react', text: '👍' })
     await record({ type: 'opCompleted', id: 'op', problem: localProblem('encrypted_only', '') })
-    expect(await store.outbox()).toMatchObject({ ops: [], messages: [{ id: 'op', text: '👍', relation: { kind: 'reaction', messageId: 'm2' } }] })
+    expect(await store.outbox()).toMatchObject({
+      ops: [],
+      messages: [{ id: 'op', text: '👍', relation: { kind: 'reaction', messageId: 'm2' } }],
+    })
   })
 })
 
@@ -108,8 +173,18 @@ describe('restored entries', () => {
   test('one fills only a message with its sender and id', async () => {
     for (const seq of [1, 2, 3, 4]) await download(opened(seq, 'restored'))
     expect(await store.latestMessages(ID, 9)).toEqual([])
-    await receive(stub(1), stub(2, { sender: 'eve' }), stub(3, { messageId: 'other' }), stub(4, { deleted: true }))
-    expect((await store.latestMessages(ID, 9)).map(({ text }) => text)).toEqual(['restored', '', '', ''])
+    await receive(
+      stub(1),
+      stub(2, { sender: 'eve' }),
+      stub(3, { messageId: 'other' }),
+      stub(4, { deleted: true }),
+    )
+    expect((await store.latestMessages(ID, 9)).map(({ text }) => text)).toEqual([
+      'restored',
+      '',
+      '',
+      '',
+    ])
   })
 
   test('expiry deletes them, and a download does not bring them back', async () => {
@@ -129,42 +204,88 @@ describe('restored entries', () => {
 
 describe('unreadable ranges', () => {
   test('they cover undecrypted and unfetched messages after the acknowledged position', async () => {
-    await receive(stub(3, { encryption: 'beginning' }), stub(6), opened(7, 'read'), stub(8, { sender: 'anna' }), stub(9, { encryption: 'forged' }))
+    await receive(
+      stub(3, { encryption: 'beginning' }),
+      stub(6),
+      opened(7, 'read'),
+      stub(8, { sender: 'anna' }),
+      stub(9, { encryption: 'forged' }),
+    )
     await record({ type: 'read', conversation: ID, seq: 10 })
-    expect(await store.unreadable(ID, 10, 'anna')).toEqual([{ first: 4, last: 6 }, { first: 9, last: 10 }])
+    expect(await store.unreadable(ID, 10, 'anna')).toEqual([
+      { first: 4, last: 6 },
+      { first: 9, last: 10 },
+    ])
     await record({ type: 'read', conversation: ID, seq: 9, acknowledged: true })
     expect(await store.unreadable(ID, 10, 'anna')).toEqual([{ first: 10, last: 10 }])
   })
 
   test('beyond 32, the closest are merged', async () => {
     const seqs = Array.from({ length: 330 }, (_, at) => at + 1)
-    await receive(...seqs.map((seq) => (seq % 10 === 0 || seq === 12 || seq === 23 ? stub(seq) : stub(seq, { encryption: 'opened' }))))
+    await receive(
+      ...seqs.map((seq) =>
+        seq % 10 === 0 || seq === 12 || seq === 23
+          ? stub(seq)
+          : stub(seq, { encryption: 'opened' }),
+      ),
+    )
     const ranges = await store.unreadable(ID, 330, 'anna')
-    expect([ranges.length, ranges[0], ranges[1]]).toEqual([32, { first: 10, last: 12 }, { first: 20, last: 30 }])
+    expect([ranges.length, ranges[0], ranges[1]]).toEqual([
+      32,
+      { first: 10, last: 12 },
+      { first: 20, last: 30 },
+    ])
   })
 
   test('a sender sees them as delivered, even after a late status', async () => {
     const status = { type: 'status' as const, conversation: ID, delivered: 4 }
-    await record({ ...status, read: 3, unreadable: [{ first: 2, last: 2 }] }, { ...status, read: 1, unreadable: [] })
+    await record(
+      { ...status, read: 3, unreadable: [{ first: 2, last: 2 }] },
+      { ...status, read: 1, unreadable: [] },
+    )
     const row = (await store.conversation(ID))!
-    expect([1, 2, 3, 4, 5].map((seq) => deliveryState(seq, row))).toEqual(['read', 'delivered', 'read', 'delivered', 'sent'])
+    expect([1, 2, 3, 4, 5].map((seq) => deliveryState(seq, row))).toEqual([
+      'read',
+      'delivered',
+      'read',
+      'delivered',
+      'sent',
+    ])
   })
 })
 
 test('a queued edit is dropped once its target is deleted, here or elsewhere', async () => {
   await receive(...[2, 3, 4].map((seq) => opened(seq, 'old', undefined, 'anna')))
-  for (const seq of [2, 3, 4]) await store.enqueueOp({ id: `edit ${seq}`, conversation: ID, seq, kind: 'edit', text: 'secret' })
+  for (const seq of [2, 3, 4])
+    await store.enqueueOp({
+      id: `edit ${seq}`,
+      conversation: ID,
+      seq,
+      kind: 'edit',
+      text: 'secret',
+    })
   await store.enqueueOp({ id: 'delete', conversation: ID, seq: 2, kind: 'delete', text: '' })
   await remove(3)
-  expect(await store.dropObsoleteRelations()).toMatchObject(['edit 3', 'edit 2'].map((id) => ({ event: { id, problem: { code: 'message_deleted' } } })))
+  expect(await store.dropObsoleteRelations()).toMatchObject(
+    ['edit 3', 'edit 2'].map((id) => ({ event: { id, problem: { code: 'message_deleted' } } })),
+  )
   expect((await store.outbox()).messages).toMatchObject([{ id: 'edit 4', order: 1 }])
   expect((await store.conversation(ID))?.nextOrder).toBe(2)
 })
 
 test('what finishes after signing out stores nothing', async () => {
   await store.clear()
-  await Promise.all([receive(opened(2, 'secret')), list({ lastMessage: stub(3) }), store.cacheFile('/asset/0a', new Blob(['secret']), 0)])
-  const left = [store.latestMessages(ID, 9), store.conversations(), store.file('/asset/0a'), store.backup.hasPlaintexts()]
+  await Promise.all([
+    receive(opened(2, 'secret')),
+    list({ lastMessage: stub(3) }),
+    store.cacheFile('/asset/0a', new Blob(['secret']), 0),
+  ])
+  const left = [
+    store.latestMessages(ID, 9),
+    store.conversations(),
+    store.file('/asset/0a'),
+    store.backup.hasPlaintexts(),
+  ]
   expect(await Promise.all(left)).toEqual([[], [], undefined, false])
 })
 
@@ -174,20 +295,28 @@ describe('a hostile node', () => {
     group.recordEncryptedSeq(1)
     await record({ type: 'keys', rows: [group.row] })
     await list({ last: 2, lastMessage: stub(2, { text: 'forged', encryption: undefined }) })
-    for (const copy of [await stored(2), (await store.conversation(ID))?.lastMessage]) expect(copy).toMatchObject({ text: '', encryption: 'clear' })
+    for (const copy of [await stored(2), (await store.conversation(ID))?.lastMessage])
+      expect(copy).toMatchObject({ text: '', encryption: 'clear' })
   })
 
   test('cannot hide a new device or insert plaintext by rewriting the history', async () => {
     const { row } = new MlsGroupState(ID, { user: 'anna', device: '1' }, loadMls)
-    await record({ type: 'keys', rows: [{ ...row, note: { ...row.note, knownKeys: ['0b'], sealedFrom: 1, heard: 2 } }] })
+    await record({
+      type: 'keys',
+      rows: [{ ...row, note: { ...row.note, knownKeys: ['0b'], sealedFrom: 1, heard: 2 } }],
+    })
     await receive(stub(2, { chain: 'one' }))
     await receive(stub(2, { chain: 'another' }))
-    expect(await store.keys()).toEqual([{ id: ID, note: { ...row.note, knownKeys: ['0b'], sealedFrom: 1 } }])
+    expect(await store.keys()).toEqual([
+      { id: ID, note: { ...row.note, knownKeys: ['0b'], sealedFrom: 1 } },
+    ])
   })
 
   test('cannot turn encryption off by rewriting the history', async () => {
     await receive(stub(2, { chain: 'one' }))
-    expect(await receive(stub(2, { chain: 'another', encryption: undefined }))).toMatchObject({ rewritten: true })
+    expect(await receive(stub(2, { chain: 'another', encryption: undefined }))).toMatchObject({
+      rewritten: true,
+    })
     expect(await store.encryptionRequests()).toEqual([{ id: ID, peer }])
     expect((await store.conversation(ID))?.encryptionRequested).toBe(true)
   })
@@ -195,22 +324,59 @@ describe('a hostile node', () => {
 
 describe('search', () => {
   test.each([
-    ['red fo', 'The FOX is red.', true], ['red fo ', 'The fox is red.', false], ['f', 'fox', false], ['ox', 'fox', false],
-    ['strasse cafe lodz', 'Straße, Café, Łódź', true], ['上海', '去上海出差', true], ['上海', '海上', false], ['上海', '上 海', false],
-    ['かたかな', 'カタカナ', true], ['か', 'が', false], ['synod ', 'Synod™', true], ['full', 'ｆｕｌｌ', true], ['كتب', 'كَتَبَ', true],
-    ['"10.0.1.5"', 'at 10.0.1.5.', true], ['"10.0.1.5"', '10.0.5.1', false], ['"10.0.1.5"', '10.0.1.50', false], ['“c++”', 'c#', false],
-    ['"red fox" he', 'hen, RED  fóx', true], ['"red fox"', 'fox red', false], ['"it\'s"', 'it’s', true], ['5" dis', 'disk 5', true],
-  ])('%j in %j: %s', (query, text, isMatch) => { expect(parseQuery(query)!(text)).toBe(isMatch) })
+    ['red fo', 'The FOX is red.', true],
+    ['red fo ', 'The fox is red.', false],
+    ['f', 'fox', false],
+    ['ox', 'fox', false],
+    ['strasse cafe lodz', 'Straße, Café, Łódź', true],
+    ['上海', '去上海出差', true],
+    ['上海', '海上', false],
+    ['上海', '上 海', false],
+    ['かたかな', 'カタカナ', true],
+    ['か', 'が', false],
+    ['synod ', 'Synod™', true],
+    ['full', 'ｆｕｌｌ', true],
+    ['كتب', 'كَتَبَ', true],
+    ['"10.0.1.5"', 'at 10.0.1.5.', true],
+    ['"10.0.1.5"', '10.0.5.1', false],
+    ['"10.0.1.5"', '10.0.1.50', false],
+    ['“c++”', 'c#', false],
+    ['"red fox" he', 'hen, RED  fóx', true],
+    ['"red fox"', 'fox red', false],
+    ['"it\'s"', 'it’s', true],
+    ['5" dis', 'disk 5', true],
+  ])('%j in %j: %s', (query, text, isMatch) => {
+    expect(parseQuery(query)!(text)).toBe(isMatch)
+  })
 
   test("it returns the newest matches, and says when the cluster's part is incomplete", async () => {
     const plain = '0b'.repeat(16)
-    await receive(...Array.from({ length: 450 }, (_, at) => stub(at + 1, { text: at % 5 === 0 ? 'needle' : 'hay', encryption: 'opened' })))
+    await receive(
+      ...Array.from({ length: 450 }, (_, at) =>
+        stub(at + 1, { text: at % 5 === 0 ? 'needle' : 'hay', encryption: 'opened' }),
+      ),
+    )
     await receive(stub(999, { conversation: plain, text: 'needle', encryption: undefined }))
-    const rest = { search: async () => ({ messages: [stub(2_000, { text: 'forged needle' })], unavailable: [plain], isIndexing: false }) }
+    const rest = {
+      search: async () => ({
+        messages: [stub(2_000, { text: 'forged needle' })],
+        unavailable: [plain],
+        isIndexing: false,
+      }),
+    }
     const { messages, server } = await search(store, rest, 'anna', 'needle', {})
-    expect([server, messages.length, messages[0]?.seq, messages[1]?.seq, messages[49]?.seq]).toEqual(['incomplete', 50, 999, 446, 206])
+    expect([
+      server,
+      messages.length,
+      messages[0]?.seq,
+      messages[1]?.seq,
+      messages[49]?.seq,
+    ]).toEqual(['incomplete', 50, 999, 446, 206])
     await expect(search(store, rest, 'anna', '…', {})).rejects.toMatchObject({ field: 'query' })
     const indexing = { search: async () => ({ messages: [], unavailable: [], isIndexing: true }) }
-    expect(await search(store, indexing, 'anna', 'needle', {})).toMatchObject({ server: 'incomplete', indexing: true })
+    expect(await search(store, indexing, 'anna', 'needle', {})).toMatchObject({
+      server: 'incomplete',
+      indexing: true,
+    })
   })
 })

@@ -6,20 +6,44 @@
 
 import { messageEntryId, queueDelete, queuePut, updateActiveBackup } from './backup/queue.js'
 import type { ConversationId } from './ids.js'
-import { isControl, isUndecrypted, isUnread, mergeCopies, type Conversation, type Message, type Relation } from './records.js'
+import {
+  isControl,
+  isUndecrypted,
+  isUnread,
+  mergeCopies,
+  type Conversation,
+  type Message,
+  type Relation,
+} from './records.js'
 import { indexRelation, unindexRelation, withLatestRelation, withRelations } from './relations.js'
-import { between, cacheKey, CHUNK_ROWS, keyOf, numbered, type Position, type Tables } from './tables.js'
+import {
+  between,
+  cacheKey,
+  CHUNK_ROWS,
+  keyOf,
+  numbered,
+  type Position,
+  type Tables,
+} from './tables.js'
 import { indexReply, unindexBefore } from './thread-index.js'
 import { decodeBody } from './wire.js'
 
 /** Reads all that `putMessage` looks up for messages of one conversation, in one request for each table. */
-export async function preloadFor(tx: Tables, conversation: ConversationId, messages: Message[]): Promise<void> {
+export async function preloadFor(
+  tx: Tables,
+  conversation: ConversationId,
+  messages: Message[],
+): Promise<void> {
   const seqs = messages.map(({ seq }) => seq)
   const [from, to] = [Math.min(...seqs), Math.max(...seqs) + 1]
   const queueKey = (seq: number) => `put ${messageEntryId({ conversation, seq })}`
-  const encrypted = !messages.some(({ encryption }) => encryption) ? [] : [
-    tx.plaintexts.preload(between(conversation, from, to)), tx.meta.preload('backup'), tx.backupQueue.preload({ from: queueKey(from), to: queueKey(to) }),
-  ]
+  const encrypted = !messages.some(({ encryption }) => encryption)
+    ? []
+    : [
+        tx.plaintexts.preload(between(conversation, from, to)),
+        tx.meta.preload('backup'),
+        tx.backupQueue.preload({ from: queueKey(from), to: queueKey(to) }),
+      ]
   await Promise.all([tx.messages.preload(between(conversation, from, to)), ...encrypted])
 }
 
@@ -44,12 +68,15 @@ export async function putMessage(tx: Tables, { body, ...received }: Message): Pr
   await trackUndecrypted(tx, old, now)
   now = await withRelations(tx, now)
   await tx.messages.put(now)
-  return now.relation && !old?.relation ? addRelation(tx, now, now.relation, body !== undefined) : now
+  return now.relation && !old?.relation
+    ? addRelation(tx, now, now.relation, body !== undefined)
+    : now
 }
 
 async function withRestoredBody(tx: Tables, message: Message): Promise<Message> {
   const restored = await tx.plaintexts.get(keyOf(message))
-  if (restored?.sender !== message.sender || restored.messageId !== message.messageId) return message
+  if (restored?.sender !== message.sender || restored.messageId !== message.messageId)
+    return message
   await updateActiveBackup(tx, (state) => ({ ...state, restored: state.restored + 1 }))
   return { ...message, ...decodeBody(restored.body), encryption: 'opened' }
 }
@@ -62,7 +89,12 @@ async function trackUndecrypted(tx: Tables, old: Message | undefined, now: Messa
 }
 
 /** Folds a relation into its target. Only a live one is an event, since history is none. */
-async function addRelation(tx: Tables, message: Message, relation: Relation, isLive: boolean): Promise<Message> {
+async function addRelation(
+  tx: Tables,
+  message: Message,
+  relation: Relation,
+  isLive: boolean,
+): Promise<Message> {
   const { conversation, sender: by, text } = message
   if (!(await indexRelation(tx, message, relation))) return message
   const target = await tx.messages.get(numbered(conversation, relation.seq))
@@ -73,13 +105,19 @@ async function addRelation(tx: Tables, message: Message, relation: Relation, isL
   const changed = await refoldTarget(tx, target, relation, by)
   if (!changed || !isLive) return message
   const event = { conversation, seq: changed.seq, by, message: changed }
-  if (relation.kind === 'edit') tx.updates.push({ type: 'updated', event: { ...event, text: changed.text } })
+  if (relation.kind === 'edit')
+    tx.updates.push({ type: 'updated', event: { ...event, text: changed.text } })
   else tx.updates.push({ type: 'reaction', event: { ...event, reaction: text } })
   return message
 }
 
 /** Returns the target if it changed. */
-async function refoldTarget(tx: Tables, target: Message | undefined, { kind }: Relation, sender: string): Promise<Message | undefined> {
+async function refoldTarget(
+  tx: Tables,
+  target: Message | undefined,
+  { kind }: Relation,
+  sender: string,
+): Promise<Message | undefined> {
   const changed = target && (await withLatestRelation(tx, target, kind, sender))
   if (!changed || changed === target) return undefined
   await tx.messages.put(changed)
@@ -87,9 +125,17 @@ async function refoldTarget(tx: Tables, target: Message | undefined, { kind }: R
 }
 
 /** Removes all that remains of a deleted message's content. `old` is its copy from before, if any. */
-export async function onDeleted(tx: Tables, position: Position, old: Message | undefined): Promise<void> {
+export async function onDeleted(
+  tx: Tables,
+  position: Position,
+  old: Message | undefined,
+): Promise<void> {
   const { conversation, seq } = position
-  if (old?.encryption || (await tx.conversations.get(conversation))?.encrypted || (await tx.plaintexts.get(keyOf(position)))) {
+  if (
+    old?.encryption ||
+    (await tx.conversations.get(conversation))?.encrypted ||
+    (await tx.plaintexts.get(keyOf(position)))
+  ) {
     await dropPlaintext(tx, position)
   }
   await dropRelations(tx, conversation, seq, seq + 1)
@@ -97,7 +143,12 @@ export async function onDeleted(tx: Tables, position: Position, old: Message | u
   if (old) await indexReply(tx, old, { ...old, deleted: true })
   if (!old?.relation) return
   await unindexRelation(tx, old, old.relation)
-  await refoldTarget(tx, await tx.messages.get(numbered(conversation, old.relation.seq)), old.relation, old.sender)
+  await refoldTarget(
+    tx,
+    await tx.messages.get(numbered(conversation, old.relation.seq)),
+    old.relation,
+    old.sender,
+  )
 }
 
 async function dropCachedFiles(tx: Tables, { uris }: Message): Promise<void> {
@@ -123,7 +174,8 @@ function dropRelations(tx: Tables, id: ConversationId, from: number, to: number)
 export async function expireBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
   if (first <= 1) return
   await dropRelations(tx, id, 0, first)
-  for (const table of [tx.plaintexts, tx.undecrypted]) await table.forEach(between(id, 0, first), (row) => dropPlaintext(tx, row))
+  for (const table of [tx.plaintexts, tx.undecrypted])
+    await table.forEach(between(id, 0, first), (row) => dropPlaintext(tx, row))
   await tx.messages.forEach(between(id, 0, first), (message) => dropCachedFiles(tx, message))
   await tx.messages.delete(between(id, 0, first))
   await unindexBefore(tx, id, first)
@@ -131,7 +183,8 @@ export async function expireBefore(tx: Tables, id: ConversationId, first: number
 
 /** Forgets the messages before `first`, which the cluster and the backup keep. */
 export async function forgetBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
-  for (const table of [tx.messages, tx.undecrypted, tx.relations]) await table.delete(between(id, 0, first))
+  for (const table of [tx.messages, tx.undecrypted, tx.relations])
+    await table.delete(between(id, 0, first))
   await unindexBefore(tx, id, first)
 }
 
@@ -139,8 +192,14 @@ export async function forgetBefore(tx: Tables, id: ConversationId, first: number
  * Corrects an encrypted conversation's preview and unread count from its newest stored messages. The
  * cluster's list lacks their content, counts handshakes, and trusts a sender's claim that a message is a relation.
  */
-export async function withStoredMessages(tx: Tables, row: Conversation, me: string): Promise<Conversation> {
-  const recent = await tx.messages.getAll(between(row.id, Math.max(0, row.last - CHUNK_ROWS + 1), row.last + 1))
+export async function withStoredMessages(
+  tx: Tables,
+  row: Conversation,
+  me: string,
+): Promise<Conversation> {
+  const recent = await tx.messages.getAll(
+    between(row.id, Math.max(0, row.last - CHUNK_ROWS + 1), row.last + 1),
+  )
   if (!recent.some(({ encryption }) => encryption)) return row
   const position = Math.max(row.read, row.first - 1)
   const after = recent.filter(({ seq }) => seq > position)
@@ -151,7 +210,11 @@ export async function withStoredMessages(tx: Tables, row: Conversation, me: stri
   return { ...row, lastMessage, unread: Math.max(atLeast, Math.min(row.unread, atMost)) }
 }
 
-export async function refreshConversation(tx: Tables, id: ConversationId, me: string): Promise<void> {
+export async function refreshConversation(
+  tx: Tables,
+  id: ConversationId,
+  me: string,
+): Promise<void> {
   const row = await tx.conversations.get(id)
   if (row) await tx.conversations.put(await withStoredMessages(tx, row, me))
 }

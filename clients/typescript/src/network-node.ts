@@ -20,12 +20,15 @@ export function createNetwork(ca?: string | Uint8Array): Network {
     },
   })
   return {
-    fetch: (url, init) => fetch(url, { ...(init as RequestInit), dispatcher }) as unknown as Promise<Response>,
+    fetch: (url, init) =>
+      fetch(url, { ...(init as RequestInit), dispatcher }) as unknown as Promise<Response>,
     openWebSocket: (url) => new WebSocket(url, { dispatcher }) as unknown as globalThis.WebSocket,
     close() {
       void dispatcher.destroy().catch(() => {})
       for (const socket of sockets) socket.end()
-      setTimeout(() => { for (const socket of sockets) socket.destroy(new Error('the client was closed')) }, CLOSE_TIMEOUT_MS).unref()
+      setTimeout(() => {
+        for (const socket of sockets) socket.destroy(new Error('the client was closed'))
+      }, CLOSE_TIMEOUT_MS).unref()
     },
   }
 }

@@ -10,7 +10,11 @@ const ALERT_INTERVAL_MS = 5_000
 /** Held for every access. It also keeps Chromium from forgetting a notification that is listed while it is being shown. */
 const LOCK = 'synod-notification'
 
-export interface NotificationContent { title: string; body: string; icon?: string }
+export interface NotificationContent {
+  title: string
+  body: string
+  icon?: string
+}
 
 /** The `data` of a notification. */
 export interface NotificationData {
@@ -24,28 +28,57 @@ export interface NotificationData {
 
 /** What is used of a `ServiceWorkerRegistration`, so that the types need no DOM library. */
 export interface NotificationWorker {
-  getNotifications(filter?: { tag: string }): Promise<(NotificationContent & { tag: string; data: unknown; close(): void })[]>
-  showNotification(title: string, options: { body: string; icon?: string; tag: string; data: unknown; renotify: boolean }): Promise<void>
+  getNotifications(filter?: {
+    tag: string
+  }): Promise<(NotificationContent & { tag: string; data: unknown; close(): void })[]>
+  showNotification(
+    title: string,
+    options: { body: string; icon?: string; tag: string; data: unknown; renotify: boolean },
+  ): Promise<void>
 }
 
 /** Returns the data of a notification that `showNotification` created, and undefined for any other. */
-export function notificationData({ tag, data }: { tag: string; data: unknown }): NotificationData | undefined {
-  return (data as NotificationData | null | undefined)?.conversationId === tag ? (data as NotificationData) : undefined
+export function notificationData({
+  tag,
+  data,
+}: {
+  tag: string
+  data: unknown
+}): NotificationData | undefined {
+  return (data as NotificationData | null | undefined)?.conversationId === tag
+    ? (data as NotificationData)
+    : undefined
 }
 
 /** Shows a conversation's notification, unless the current one is newer or says more. Rejects without the permission. */
 export async function showNotification(
-  worker: NotificationWorker, { conversationId, seq, source }: Omit<NotificationData, 'alertedAt'>, content: NotificationContent,
+  worker: NotificationWorker,
+  { conversationId, seq, source }: Omit<NotificationData, 'alertedAt'>,
+  content: NotificationContent,
 ): Promise<void> {
-  const show = ({ title, body, icon }: NotificationContent, data: NotificationData, renotify: boolean) => {
-    return worker.showNotification(title, { body, ...(icon && { icon }), tag: conversationId, data, renotify })
+  const show = (
+    { title, body, icon }: NotificationContent,
+    data: NotificationData,
+    renotify: boolean,
+  ) => {
+    return worker.showNotification(title, {
+      body,
+      ...(icon && { icon }),
+      tag: conversationId,
+      data,
+      renotify,
+    })
   }
   await navigator.locks.request(LOCK, async () => {
     const [current] = await worker.getNotifications({ tag: conversationId })
     const old = current && notificationData(current)
     if (!old || seq > old.seq) {
       const isQuiet = old !== undefined && Date.now() - old.alertedAt < ALERT_INTERVAL_MS
-      await show(content, { conversationId, seq, source, alertedAt: isQuiet ? old.alertedAt : Date.now() }, !isQuiet)
+      await show(
+        content,
+        { conversationId, seq, source, alertedAt: isQuiet ? old.alertedAt : Date.now() },
+        !isQuiet,
+      )
     } else if (source === 'push') {
       await show(current, old, false) // Safari ends a subscription whose pushes show nothing.
     } else if (seq === old.seq && old.source === 'push') {
@@ -55,7 +88,10 @@ export async function showNotification(
 }
 
 /** Closes those of `showNotification`'s notifications that are obsolete. */
-export async function closeNotifications(worker: NotificationWorker, isObsolete: (data: NotificationData) => boolean): Promise<void> {
+export async function closeNotifications(
+  worker: NotificationWorker,
+  isObsolete: (data: NotificationData) => boolean,
+): Promise<void> {
   await navigator.locks.request(LOCK, async () => {
     for (const notification of await worker.getNotifications()) {
       const data = notificationData(notification)

@@ -9,7 +9,8 @@ import { newConversation, type Conversation, type Message } from './records.js'
 const shown = new Map<string, Awaited<ReturnType<NotificationWorker['getNotifications']>>[number]>()
 let alerts = 0
 const worker: NotificationWorker = {
-  getNotifications: async (filter) => [...shown.values()].filter(({ tag }) => !filter || tag === filter.tag),
+  getNotifications: async (filter) =>
+    [...shown.values()].filter(({ tag }) => !filter || tag === filter.tag),
   async showNotification(title, options) {
     if (options.renotify) alerts += 1
     shown.set(options.tag, { title, ...options, close: () => shown.delete(options.tag) })
@@ -35,18 +36,35 @@ beforeEach(() => {
   vi.stubGlobal('document', page)
   vi.stubGlobal('addEventListener', () => {})
 })
-afterEach(() => { vi.useRealTimers(); vi.unstubAllGlobals() })
+afterEach(() => {
+  vi.useRealTimers()
+  vi.unstubAllGlobals()
+})
 
 /** Returns two tabs of one client. */
 function tabs() {
   const rows = new Map<string, Conversation>()
   const listeners: [string, (event: unknown) => void][] = []
-  const on = (type: string, listener: (event: unknown) => void) => { listeners.push([type, listener]); return () => {} }
-  const emit = (type: string, event?: unknown) => { for (const [wanted, listener] of listeners) if (wanted === type) listener(event) }
+  const on = (type: string, listener: (event: unknown) => void) => {
+    listeners.push([type, listener])
+    return () => {}
+  }
+  const emit = (type: string, event?: unknown) => {
+    for (const [wanted, listener] of listeners) if (wanted === type) listener(event)
+  }
   const getSnapshot = () => ({ conversations: [...rows.values()] })
-  const conversations = { getSnapshot, load: async () => getSnapshot(), subscribe: (listener: () => void) => on('list', listener) }
+  const conversations = {
+    getSnapshot,
+    load: async () => getSnapshot(),
+    subscribe: (listener: () => void) => on('list', listener),
+  }
   const client = { on, conversations, userId: 'ann' as string | undefined }
-  const options = { describe: ({ text }: Message) => ({ title: 'bob', body: text }), onError: (error: unknown) => { throw error } }
+  const options = {
+    describe: ({ text }: Message) => ({ title: 'bob', body: text }),
+    onError: (error: unknown) => {
+      throw error
+    },
+  }
   const [, second] = [0, 1].map(() => new Notifier(client as never, worker, options))
   const update = (id: string, fields: Partial<Conversation> = {}) => {
     rows.set(id, { ...(rows.get(id) ?? newConversation(id, direct('bob'))), ...fields })
@@ -104,9 +122,17 @@ test('a flood notifies of the five newest conversations, and signing out closes 
 
 test('the text of a message replaces its push, but not the reverse', async () => {
   const show = async (seq: number, source: 'push' | 'message') => {
-    await showNotification(worker, { conversationId: 'a', seq, source }, { title: 'bob', body: `${source} ${seq}` })
+    await showNotification(
+      worker,
+      { conversationId: 'a', seq, source },
+      { title: 'bob', body: `${source} ${seq}` },
+    )
     return bodies()[0]
   }
-  expect([await show(1, 'push'), await show(1, 'message'), await show(1, 'push')]).toEqual(['push 1', 'message 1', 'message 1'])
+  expect([await show(1, 'push'), await show(1, 'message'), await show(1, 'push')]).toEqual([
+    'push 1',
+    'message 1',
+    'message 1',
+  ])
   expect([await show(3, 'push'), await show(2, 'message'), alerts]).toEqual(['push 3', 'push 3', 1])
 })

@@ -4,7 +4,12 @@
 
 import type { Client } from './client.js'
 import type { ConversationId } from './ids.js'
-import { closeNotifications, showNotification, type NotificationContent, type NotificationWorker } from './notification.js'
+import {
+  closeNotifications,
+  showNotification,
+  type NotificationContent,
+  type NotificationWorker,
+} from './notification.js'
 import type { Conversation, Message } from './records.js'
 
 /** Messages that arrive within this time cause one notification for each conversation. */
@@ -17,7 +22,10 @@ const BURST_PERIOD_MS = 10_000
 
 export interface NotifierOptions {
   /** Returns the notification for a conversation's newest message, or undefined to show none. */
-  describe(message: Message, conversation: Conversation): NotificationContent | undefined | Promise<NotificationContent | undefined>
+  describe(
+    message: Message,
+    conversation: Conversation,
+  ): NotificationContent | undefined | Promise<NotificationContent | undefined>
   /** Receives the browser's failures, for example after the permission was withdrawn. */
   onError(error: unknown): void
 }
@@ -39,18 +47,28 @@ export class Notifier {
   #releaseOpen: (() => void) | undefined
 
   /** `worker` is a `ServiceWorkerRegistration` with an active worker. */
-  constructor(client: Pick<Client, 'on' | 'conversations' | 'userId'>, worker: NotificationWorker, options: NotifierOptions) {
+  constructor(
+    client: Pick<Client, 'on' | 'conversations' | 'userId'>,
+    worker: NotificationWorker,
+    options: NotifierOptions,
+  ) {
     this.#client = client
     this.#worker = worker
     this.#options = options
     const { signal } = this.#listening
     const subscriptions = [
-      client.on('message', ({ message, own }) => { if (!own) this.#add(message) }),
-      client.on('session', () => { this.#startedAt = Date.now(); this.#schedule() }),
+      client.on('message', ({ message, own }) => {
+        if (!own) this.#add(message)
+      }),
+      client.on('session', () => {
+        this.#startedAt = Date.now()
+        this.#schedule()
+      }),
       client.conversations.subscribe(() => this.#schedule()),
     ]
     for (const unsubscribe of subscriptions) signal.addEventListener('abort', unsubscribe)
-    for (const type of ['focus', 'blur', 'visibilitychange']) addEventListener(type, () => this.setOpen(this.#open), { signal })
+    for (const type of ['focus', 'blur', 'visibilitychange'])
+      addEventListener(type, () => this.setOpen(this.#open), { signal })
   }
 
   /** Says which conversation this tab shows. It is not notified while the tab has the focus. */
@@ -60,7 +78,9 @@ export class Notifier {
     this.#releaseOpen = undefined
     this.#schedule() // A push may have arrived after its message was read.
     if (!id || document.hidden || !document.hasFocus() || this.#listening.signal.aborted) return
-    const released = new Promise<void>((resolve) => { this.#releaseOpen = resolve })
+    const released = new Promise<void>((resolve) => {
+      this.#releaseOpen = resolve
+    })
     navigator.locks.request(openLock(id), { mode: 'shared' }, () => released).catch(() => {}) // The page is being unloaded.
   }
 
@@ -90,7 +110,12 @@ export class Notifier {
     this.#batch.clear()
     // The snapshot may not have the batch's conversations yet.
     const list = this.#client.conversations
-    const rows = new Map((messages.length > 0 ? await list.load() : list.getSnapshot()).conversations.map((row) => [row.id, row]))
+    const rows = new Map(
+      (messages.length > 0 ? await list.load() : list.getSnapshot()).conversations.map((row) => [
+        row.id,
+        row,
+      ]),
+    )
     await closeNotifications(this.#worker, ({ conversationId, seq }) => {
       const row = rows.get(conversationId)
       return !this.#client.userId || (row !== undefined && (row.muted || isSettled(row, seq)))
@@ -106,11 +131,16 @@ export class Notifier {
     if (held.some(({ name }) => name === openLock(row.id))) return
     const content = await this.#options.describe(message, row)
     if (!content || this.#listening.signal.aborted || !this.#fitsBurst(row.id)) return
-    await showNotification(this.#worker, { conversationId: row.id, seq: message.seq, source: 'message' }, content)
+    await showNotification(
+      this.#worker,
+      { conversationId: row.id, seq: message.seq, source: 'message' },
+      content,
+    )
   }
 
   #fitsBurst(id: ConversationId): boolean {
-    if (Date.now() >= this.#burst.endsAt) this.#burst = { endsAt: Date.now() + BURST_PERIOD_MS, conversations: new Set() }
+    if (Date.now() >= this.#burst.endsAt)
+      this.#burst = { endsAt: Date.now() + BURST_PERIOD_MS, conversations: new Set() }
     const { conversations } = this.#burst
     if (conversations.size < BURST_CONVERSATIONS_MAX) conversations.add(id)
     return conversations.has(id)

@@ -28,7 +28,13 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
   #retryTimer: ReturnType<typeof setTimeout> | undefined
 
   /** `read` returns undefined if its result is already out of date. */
-  constructor(private readonly source: ChangeSource, initial: T, private readonly read: () => Promise<T | undefined>) { this.#snapshot = initial }
+  constructor(
+    private readonly source: ChangeSource,
+    initial: T,
+    private readonly read: () => Promise<T | undefined>,
+  ) {
+    this.#snapshot = initial
+  }
 
   readonly getSnapshot = (): T => this.#snapshot
 
@@ -42,16 +48,19 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
     }
   }
 
-  readonly load = (): Promise<T> => new Promise((resolve) => {
-    this.#loads.push(resolve)
-    // The read in progress may predate what the caller is waiting for.
-    this.#isLoadStale = this.#isReading
-    void this.#refresh()
-  })
+  readonly load = (): Promise<T> =>
+    new Promise((resolve) => {
+      this.#loads.push(resolve)
+      // The read in progress may predate what the caller is waiting for.
+      this.#isLoadStale = this.#isReading
+      void this.#refresh()
+    })
   #isLoadStale = false
 
   /** Reads again, if anything subscribes or waits. */
-  readonly refresh = (): void => { if (this.#unsubscribe) void this.#refresh() }
+  readonly refresh = (): void => {
+    if (this.#unsubscribe) void this.#refresh()
+  }
 
   /** Calls during a read cause one more read. */
   async #refresh(): Promise<void> {
@@ -80,11 +89,17 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
     if (this.#snapshot === previous && this.#hasRead) return
     this.#hasRead = true
     for (const { listener } of [...this.#listeners]) {
-      try { listener(this.#snapshot) } catch (error) { this.source.report(error) }
+      try {
+        listener(this.#snapshot)
+      } catch (error) {
+        this.source.report(error)
+      }
     }
   }
 
-  #resolveLoads(): void { for (const resolve of this.#loads.splice(0)) resolve(this.#snapshot) }
+  #resolveLoads(): void {
+    for (const resolve of this.#loads.splice(0)) resolve(this.#snapshot)
+  }
 
   #releaseIfUnused(): void {
     if (this.#listeners.size > 0 || this.#loads.length > 0) return
@@ -96,12 +111,24 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
 
 /** Returns `next`, with the parts that equal those of `previous` replaced by them. */
 export function shareUnchanged<T>(previous: unknown, next: T): T {
-  if (!isPlain(previous) || !isPlain(next) || Array.isArray(previous) !== Array.isArray(next)) return next
-  const entries = Object.entries(next).map(([key, value]) => [key, shareUnchanged(previous[key], value)] as const)
-  if (entries.length === Object.keys(previous).length && entries.every(([key, value]) => key in previous && previous[key] === value)) return previous as T
-  return (Array.isArray(next) ? entries.map(([, value]) => value) : Object.fromEntries(entries)) as T
+  if (!isPlain(previous) || !isPlain(next) || Array.isArray(previous) !== Array.isArray(next))
+    return next
+  const entries = Object.entries(next).map(
+    ([key, value]) => [key, shareUnchanged(previous[key], value)] as const,
+  )
+  if (
+    entries.length === Object.keys(previous).length &&
+    entries.every(([key, value]) => key in previous && previous[key] === value)
+  )
+    return previous as T
+  return (
+    Array.isArray(next) ? entries.map(([, value]) => value) : Object.fromEntries(entries)
+  ) as T
 }
 
 function isPlain(value: unknown): value is Record<string, unknown> {
-  return Array.isArray(value) || (value instanceof Object && Object.getPrototypeOf(value) === Object.prototype)
+  return (
+    Array.isArray(value) ||
+    (value instanceof Object && Object.getPrototypeOf(value) === Object.prototype)
+  )
 }

@@ -10,7 +10,10 @@ import type { Session } from './store.js'
 export interface PushWorker {
   readonly pushManager?: {
     getSubscription(): Promise<WorkerSubscription | null>
-    subscribe(options: { userVisibleOnly: boolean; applicationServerKey: string }): Promise<WorkerSubscription>
+    subscribe(options: {
+      userVisibleOnly: boolean
+      applicationServerKey: string
+    }): Promise<WorkerSubscription>
   }
 }
 
@@ -34,7 +37,9 @@ export class PushSubscriber {
 
   constructor(private readonly rest: Pick<RestClient, 'call' | 'session'>) {}
 
-  enable(worker: PushWorker): Promise<void> { return this.#inOrder(() => this.#enable(worker)) }
+  enable(worker: PushWorker): Promise<void> {
+    return this.#inOrder(() => this.#enable(worker))
+  }
 
   disable(worker: PushWorker): Promise<void> {
     return this.#inOrder(async () => {
@@ -59,15 +64,22 @@ export class PushSubscriber {
     return this.#inOrder(async () => {
       if (this.#enabled?.user !== user) return
       const { worker } = this.#enabled
-      if (await inBrowser(async () => worker.pushManager?.getSubscription())) await this.#enable(worker)
+      if (await inBrowser(async () => worker.pushManager?.getSubscription()))
+        await this.#enable(worker)
     })
   }
 
   async #enable(worker: PushWorker): Promise<void> {
     const { pushManager } = worker
-    if (!pushManager) throw new SynodError(localProblem('push_unavailable', 'This browser does not support Web Push.'))
+    if (!pushManager)
+      throw new SynodError(
+        localProblem('push_unavailable', 'This browser does not support Web Push.'),
+      )
     const { user, key, ids } = await this.#list()
-    if (!key) throw new SynodError(localProblem('unavailable', 'The cluster has no Web Push key yet.', { retryable: true }))
+    if (!key)
+      throw new SynodError(
+        localProblem('unavailable', 'The cluster has no Web Push key yet.', { retryable: true }),
+      )
     const subscription = await inBrowser(async () => {
       const existing = await pushManager.getSubscription()
       if (existing && keyOf(existing) === key) return existing
@@ -76,7 +88,12 @@ export class PushSubscriber {
     })
     const { endpoint, keys } = subscription.toJSON()
     // For a subscription that this device has already registered, the cluster returns the same id.
-    const { id } = await this.rest.call<{ id: string }>('POST', '/v1/push', { kind: 'webpush', endpoint, p256dh: keys?.p256dh, auth: keys?.auth })
+    const { id } = await this.rest.call<{ id: string }>('POST', '/v1/push', {
+      kind: 'webpush',
+      endpoint,
+      p256dh: keys?.p256dh,
+      auth: keys?.auth,
+    })
     this.#enabled = { worker, user }
     await this.#remove(ids.filter((other) => other !== id))
   }
@@ -85,8 +102,13 @@ export class PushSubscriber {
   async #list(): Promise<{ user: string; key: string | null; ids: string[] }> {
     const session = await this.rest.session()
     if (!session) throw new SynodError(SIGNED_OUT)
-    const { registrations, applicationServerKey } = await this.rest.call<RegistrationList>('GET', '/v1/push')
-    const own = registrations.filter(({ kind, deviceId }) => kind === 'webpush' && deviceId === session.device)
+    const { registrations, applicationServerKey } = await this.rest.call<RegistrationList>(
+      'GET',
+      '/v1/push',
+    )
+    const own = registrations.filter(
+      ({ kind, deviceId }) => kind === 'webpush' && deviceId === session.device,
+    )
     return { user: session.user, key: applicationServerKey, ids: own.map(({ id }) => id) }
   }
 
@@ -109,7 +131,10 @@ export class PushSubscriber {
 /** Returns the VAPID key of a subscription, in base64url. */
 function keyOf({ options }: WorkerSubscription): string {
   const bytes = new Uint8Array(options.applicationServerKey ?? new ArrayBuffer(0))
-  return btoa(String.fromCharCode(...bytes)).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
+  return btoa(String.fromCharCode(...bytes))
+    .replaceAll('+', '-')
+    .replaceAll('/', '_')
+    .replaceAll('=', '')
 }
 
 /** Runs calls of the browser's Push API, and turns its exceptions into `SynodError`s. */
@@ -117,9 +142,15 @@ async function inBrowser<T>(body: () => Promise<T>): Promise<T> {
   try {
     return await body()
   } catch (cause) {
-    const problem = (cause as Error | undefined)?.name === 'NotAllowedError'
-      ? localProblem('push_denied', 'Notifications are not allowed. Allow them for this site in the browser.')
-      : localProblem('push_unavailable', `The browser's push service failed: ${String(cause)}`, { retryable: true })
+    const problem =
+      (cause as Error | undefined)?.name === 'NotAllowedError'
+        ? localProblem(
+            'push_denied',
+            'Notifications are not allowed. Allow them for this site in the browser.',
+          )
+        : localProblem('push_unavailable', `The browser's push service failed: ${String(cause)}`, {
+            retryable: true,
+          })
     throw new SynodError(problem, { cause })
   }
 }

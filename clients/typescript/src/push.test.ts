@@ -15,13 +15,21 @@ const ID = '0a'.repeat(16)
 const session = { user: 'alice', device: 'd1', access: 'a', refresh: 'r', renewAt: Infinity }
 
 function setUp() {
-  const cluster = { session, key: '-_8', lastId: 0, rows: [{ id: 'phone', kind: 'webpush', deviceId: 'd0', endpoint: 'phone' }] }
+  const cluster = {
+    session,
+    key: '-_8',
+    lastId: 0,
+    rows: [{ id: 'phone', kind: 'webpush', deviceId: 'd0', endpoint: 'phone' }],
+  }
   const call = async (method: string, path: string, body: { endpoint: string }) => {
-    if (method === 'GET') return { registrations: [...cluster.rows], applicationServerKey: cluster.key }
-    if (method === 'DELETE') return void (cluster.rows = cluster.rows.filter(({ id }) => path !== `/v1/push/${id}`))
+    if (method === 'GET')
+      return { registrations: [...cluster.rows], applicationServerKey: cluster.key }
+    if (method === 'DELETE')
+      return void (cluster.rows = cluster.rows.filter(({ id }) => path !== `/v1/push/${id}`))
     const [deviceId, { endpoint }] = [cluster.session.device, body]
-    const row = cluster.rows.find((other) => other.endpoint === endpoint && other.deviceId === deviceId)
-      ?? { id: `r${++cluster.lastId}`, kind: 'webpush', deviceId, endpoint }
+    const row = cluster.rows.find(
+      (other) => other.endpoint === endpoint && other.deviceId === deviceId,
+    ) ?? { id: `r${++cluster.lastId}`, kind: 'webpush', deviceId, endpoint }
     cluster.rows = [...cluster.rows.filter((other) => other.endpoint !== endpoint), row]
     return row
   }
@@ -33,15 +41,30 @@ function setUp() {
       async subscribe({ applicationServerKey }) {
         const endpoint = `e${++browser.count}`
         return (browser.subscription = {
-          options: { applicationServerKey: Uint8Array.from(Buffer.from(applicationServerKey, 'base64url')).buffer },
+          options: {
+            applicationServerKey: Uint8Array.from(Buffer.from(applicationServerKey, 'base64url'))
+              .buffer,
+          },
           toJSON: () => ({ endpoint, keys: { p256dh: 'p', auth: 'a' } }),
-          unsubscribe: async () => { browser.subscription = null; return true },
+          unsubscribe: async () => {
+            browser.subscription = null
+            return true
+          },
         })
       },
     },
   }
-  const push = new PushSubscriber({ call, session: async () => cluster.session } as unknown as RestClient)
-  return { cluster, browser, worker, push, registered: () => cluster.rows.map(({ deviceId, endpoint }) => `${deviceId} ${endpoint}`) }
+  const push = new PushSubscriber({
+    call,
+    session: async () => cluster.session,
+  } as unknown as RestClient)
+  return {
+    cluster,
+    browser,
+    worker,
+    push,
+    registered: () => cluster.rows.map(({ deviceId, endpoint }) => `${deviceId} ${endpoint}`),
+  }
 }
 
 describe('subscribing', () => {
@@ -52,7 +75,11 @@ describe('subscribing', () => {
     expect(registered()).toEqual(['d0 phone', 'd1 e1'])
     expect(await push.isEnabled(worker)).toBe(true)
     await push.disable(worker)
-    expect([registered(), browser.subscription, await push.isEnabled(worker)]).toEqual([['d0 phone'], null, false])
+    expect([registered(), browser.subscription, await push.isEnabled(worker)]).toEqual([
+      ['d0 phone'],
+      null,
+      false,
+    ])
   })
 
   test('a lost subscription, or one with another key, is replaced', async () => {
@@ -82,7 +109,8 @@ describe('subscribing', () => {
   test('a refusal by the browser is a typed error', async () => {
     const { worker, push } = setUp()
     await expect(push.enable({})).rejects.toMatchObject({ code: 'push_unavailable' })
-    worker.pushManager!.subscribe = () => Promise.reject(new DOMException('denied', 'NotAllowedError'))
+    worker.pushManager!.subscribe = () =>
+      Promise.reject(new DOMException('denied', 'NotAllowedError'))
     await expect(push.enable(worker)).rejects.toMatchObject({ code: 'push_denied' })
   })
 })
@@ -90,8 +118,18 @@ describe('subscribing', () => {
 describe('the service worker', () => {
   test('only a valid payload is parsed', () => {
     const parse = (text: string) => parsePush({ json: () => JSON.parse(text) })
-    expect(parse(`{"conversationId":"${ID}","sequence":7,"unread":2}`)).toEqual({ conversationId: ID, seq: 7, unread: 2 })
-    for (const text of ['', 'null', '{}', '{"conversationId":"../x","sequence":7,"unread":2}', `{"conversationId":"${ID}","sequence":7,"unread":-1}`]) {
+    expect(parse(`{"conversationId":"${ID}","sequence":7,"unread":2}`)).toEqual({
+      conversationId: ID,
+      seq: 7,
+      unread: 2,
+    })
+    for (const text of [
+      '',
+      'null',
+      '{}',
+      '{"conversationId":"../x","sequence":7,"unread":2}',
+      `{"conversationId":"${ID}","sequence":7,"unread":-1}`,
+    ]) {
       expect(parse(text)).toBeUndefined()
     }
     expect(parsePush(null)).toBeUndefined()
@@ -103,7 +141,11 @@ describe('the service worker', () => {
     const store = new Store(indexedDbStorage('synod'))
     await store.signIn(session)
     await store.addGroup({ ...newConversation(ID, group('team')), title: 'The team' })
-    expect(await findConversation(ID)).toEqual({ peer: group('team'), kind: 'group', title: 'The team' })
+    expect(await findConversation(ID)).toEqual({
+      peer: group('team'),
+      kind: 'group',
+      title: 'The team',
+    })
     expect(await findConversation('0b'.repeat(16))).toBeUndefined()
     await store.clearSession()
     expect(await findConversation(ID)).toBeUndefined()

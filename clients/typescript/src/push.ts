@@ -24,14 +24,22 @@ export type PushConversation = Pick<Conversation, 'peer' | 'kind' | 'title'>
 export function parsePush(data: { json(): unknown } | null | undefined): PushMessage | undefined {
   try {
     const { conversationId, sequence, unread } = data?.json() as Record<string, unknown>
-    if (typeof conversationId !== 'string' || !/^[0-9a-f]{32}$/.test(conversationId) || !isCount(sequence) || !isCount(unread)) return undefined
+    if (
+      typeof conversationId !== 'string' ||
+      !/^[0-9a-f]{32}$/.test(conversationId) ||
+      !isCount(sequence) ||
+      !isCount(unread)
+    )
+      return undefined
     return { conversationId, seq: sequence, unread }
   } catch {
     return undefined // It is not a JSON object.
   }
 }
 
-function isCount(value: unknown): value is number { return Number.isSafeInteger(value) && (value as number) >= 0 }
+function isCount(value: unknown): value is number {
+  return Number.isSafeInteger(value) && (value as number) >= 0
+}
 
 /**
  * Returns the stored conversation. Resolves to undefined if this browser does not know it yet, if
@@ -40,7 +48,10 @@ function isCount(value: unknown): value is number { return Number.isSafeInteger(
  * `storageName` is the name of the client's `indexedDbStorage`. The default is that of a client
  * without `userId` whose `url` is the page's origin.
  */
-export async function findConversation(id: ConversationId, storageName = 'synod'): Promise<PushConversation | undefined> {
+export async function findConversation(
+  id: ConversationId,
+  storageName = 'synod',
+): Promise<PushConversation | undefined> {
   let db: IDBDatabase | undefined
   try {
     // The worker and the page may be of different releases, so this neither creates nor upgrades the database.
@@ -53,7 +64,10 @@ export async function findConversation(id: ConversationId, storageName = 'synod'
       settled<Conversation | undefined>(tx.objectStore('conversations').get(id)),
     ])
     if (sessions === 0 || !row) return undefined
-    const user = row.kind === 'direct' ? await settled<ProfileRow | undefined>(tx.objectStore('profiles').get(row.peer.name)) : undefined
+    const user =
+      row.kind === 'direct'
+        ? await settled<ProfileRow | undefined>(tx.objectStore('profiles').get(row.peer.name))
+        : undefined
     return { peer: row.peer, kind: row.kind, title: user?.profile?.displayName || row.title }
   } catch {
     return undefined // A browser requires a notification for every push, so the caller must go on.

@@ -1,10 +1,31 @@
 // React bindings: a provider, and hooks that render again when the client's state changes.
 
-import { createContext, createElement, useContext, useEffect, useMemo, useRef, useState, useSyncExternalStore, type ReactElement, type ReactNode } from 'react'
+import {
+  createContext,
+  createElement,
+  useContext,
+  useEffect,
+  useMemo,
+  useRef,
+  useState,
+  useSyncExternalStore,
+  type ReactElement,
+  type ReactNode,
+} from 'react'
 import { createClient, type Client } from './client.js'
 import type { Peer } from './ids.js'
 import type {
-  ClientEvents, ClientOptions, ConnectionState, ConversationList, Loadable, Observable, Presence, Timeline, TimelineOptions, TimelineSnapshot, User,
+  ClientEvents,
+  ClientOptions,
+  ConnectionState,
+  ConversationList,
+  Loadable,
+  Observable,
+  Presence,
+  Timeline,
+  TimelineOptions,
+  TimelineSnapshot,
+  User,
 } from './types.js'
 
 const ClientContext = createContext<Client | undefined>(undefined)
@@ -13,21 +34,43 @@ const ClientContext = createContext<Client | undefined>(undefined)
  * Creates a client, and closes it on unmount. Only a change of `url` or `userId` creates another,
  * so `token` may be an inline function. Both results are undefined until it is ready or has failed.
  */
-export function useCreateClient(options: ClientOptions): { client: Client | undefined; error: Error | undefined } {
+export function useCreateClient(options: ClientOptions): {
+  client: Client | undefined
+  error: Error | undefined
+} {
   const { url, userId } = options
   const latest = useLatest(options)
-  const [result, setResult] = useState<{ url: string; userId: string | undefined; client?: Client; error?: Error }>()
+  const [result, setResult] = useState<{
+    url: string
+    userId: string | undefined
+    client?: Client
+    error?: Error
+  }>()
   useEffect(() => {
     let isCurrent = true
     const first = latest.current
-    const token: ClientOptions['token'] = first.token && ((request) => (latest.current.userId === userId ? latest.current : first).token!(request))
+    const token: ClientOptions['token'] =
+      first.token &&
+      ((request) => (latest.current.userId === userId ? latest.current : first).token!(request))
     // StrictMode undoes its first run at once. Waiting a tick keeps that run from opening a session.
-    const opening = Promise.resolve().then(() => (isCurrent ? createClient({ ...first, token } as ClientOptions) : undefined))
-    opening.then((client) => { if (isCurrent) setResult({ url, userId, client }) }, (error: Error) => { if (isCurrent) setResult({ url, userId, error }) })
+    const opening = Promise.resolve().then(() =>
+      isCurrent ? createClient({ ...first, token } as ClientOptions) : undefined,
+    )
+    opening.then(
+      (client) => {
+        if (isCurrent) setResult({ url, userId, client })
+      },
+      (error: Error) => {
+        if (isCurrent) setResult({ url, userId, error })
+      },
+    )
     return () => {
       isCurrent = false
       setResult(undefined)
-      opening.then((client) => client?.close(), () => {})
+      opening.then(
+        (client) => client?.close(),
+        () => {},
+      )
     }
   }, [url, userId, latest])
   const current = result?.url === url && result.userId === userId ? result : undefined
@@ -35,7 +78,13 @@ export function useCreateClient(options: ClientOptions): { client: Client | unde
 }
 
 /** Gives the hooks below it their client. */
-export function SynodProvider({ client, children }: { client: Client; children?: ReactNode }): ReactElement {
+export function SynodProvider({
+  client,
+  children,
+}: {
+  client: Client
+  children?: ReactNode
+}): ReactElement {
   return createElement(ClientContext.Provider, { value: client }, children)
 }
 
@@ -45,17 +94,27 @@ export function useClient(): Client {
   return client
 }
 
-export function useConnection(): ConnectionState { return useObservable(useClient().connection) }
+export function useConnection(): ConnectionState {
+  return useObservable(useClient().connection)
+}
 
-export function useConversations(): ConversationList { return useObservable(useClient().conversations) }
+export function useConversations(): ConversationList {
+  return useObservable(useClient().conversations)
+}
 
 /**
  * Returns the conversation with `peer`, which may be a new object on each render. For a channel,
  * show a composer only if `conversation.canPost`.
  */
-export function useTimeline({ kind, name }: Peer, { pageSize, maxMessages, start }: TimelineOptions = {}): TimelineSnapshot & Omit<Timeline, keyof Loadable<unknown>> {
+export function useTimeline(
+  { kind, name }: Peer,
+  { pageSize, maxMessages, start }: TimelineOptions = {},
+): TimelineSnapshot & Omit<Timeline, keyof Loadable<unknown>> {
   const client = useClient()
-  const timeline = useMemo(() => client.timeline({ kind, name }, { pageSize, maxMessages, start }), [client, kind, name, pageSize, maxMessages, start])
+  const timeline = useMemo(
+    () => client.timeline({ kind, name }, { pageSize, maxMessages, start }),
+    [client, kind, name, pageSize, maxMessages, start],
+  )
   const snapshot = useObservable(timeline)
   return useMemo(() => {
     const { loadOlder, loadNewer, jumpTo, markRead, markSeen } = timeline
@@ -76,16 +135,23 @@ export function useProfile(userId: string): User | undefined {
 }
 
 /** Calls the latest `listener` for each event of this type, while the component is mounted. */
-export function useClientEvent<Type extends keyof ClientEvents>(type: Type, listener: (event: ClientEvents[Type]) => unknown): void {
+export function useClientEvent<Type extends keyof ClientEvents>(
+  type: Type,
+  listener: (event: ClientEvents[Type]) => unknown,
+): void {
   const client = useClient()
   const latest = useLatest(listener)
   useEffect(() => client.on(type, (event) => latest.current(event)), [client, type, latest])
 }
 
-function useObservable<T>({ subscribe, getSnapshot }: Observable<T>): T { return useSyncExternalStore(subscribe, getSnapshot, getSnapshot) }
+function useObservable<T>({ subscribe, getSnapshot }: Observable<T>): T {
+  return useSyncExternalStore(subscribe, getSnapshot, getSnapshot)
+}
 
 function useLatest<T>(value: T): { readonly current: T } {
   const ref = useRef(value)
-  useEffect(() => { ref.current = value })
+  useEffect(() => {
+    ref.current = value
+  })
   return ref
 }

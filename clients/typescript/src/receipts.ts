@@ -10,14 +10,22 @@ import { messageChunk, type Tables } from './tables.js'
 export type DeliveryState = 'sent' | 'delivered' | 'read'
 
 /** Returns the state of the own message `seq`. One that a member could not decrypt stays `delivered`. */
-export function deliveryState(seq: number, conversation: Pick<Conversation, 'deliveredToAll' | 'readByAll' | 'unreadable'>): DeliveryState {
+export function deliveryState(
+  seq: number,
+  conversation: Pick<Conversation, 'deliveredToAll' | 'readByAll' | 'unreadable'>,
+): DeliveryState {
   const { deliveredToAll, readByAll, unreadable = [] } = conversation
   if (seq > readByAll) return seq <= deliveredToAll ? 'delivered' : 'sent'
   return unreadable.some(({ first, last }) => first <= seq && seq <= last) ? 'delivered' : 'read'
 }
 
 /** @internal Returns the ranges after the acknowledged read position, up to `seq`, that this device cannot read. */
-export async function unreadableRanges(tx: Tables, id: ConversationId, seq: number, me: string): Promise<SeqRange[]> {
+export async function unreadableRanges(
+  tx: Tables,
+  id: ConversationId,
+  seq: number,
+  me: string,
+): Promise<SeqRange[]> {
   const row = await tx.conversations.get(id)
   if (!row?.encrypted) return []
   let from = Math.max((row.acknowledgedRead ?? 0) + 1, row.first)
@@ -36,7 +44,8 @@ export async function unreadableRanges(tx: Tables, id: ConversationId, seq: numb
       // Delivery stores every message that it decrypts, so one that is not stored was never decrypted.
       prepend(message.seq + 1, before - 1)
       before = message.seq
-      const isUnreadable = isUndecrypted(message) || (message.encryption === 'clear' && !message.deleted)
+      const isUnreadable =
+        isUndecrypted(message) || (message.encryption === 'clear' && !message.deleted)
       if (isUnreadable && message.sender !== me) prepend(message.seq, message.seq)
       if (message.encryption !== 'beginning') continue
       from = before // Earlier messages are plaintext.

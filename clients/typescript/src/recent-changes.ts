@@ -15,12 +15,19 @@ export class RecentChanges {
 
   /** Ignores a change that is redelivered. */
   add(change: Change): void {
-    if (this.#changes.some((kept) => kept.conversation === change.conversation && kept.number >= change.number)) return
+    if (
+      this.#changes.some(
+        (kept) => kept.conversation === change.conversation && kept.number >= change.number,
+      )
+    )
+      return
     if (this.#changes.push(change) > CHANGES_MAX) this.#changes.shift()
   }
 
   /** Call this when a conversation's history is rewritten, since its numbers are then used again. */
-  forget(id: ConversationId): void { this.#changes = this.#changes.filter((change) => change.conversation !== id) }
+  forget(id: ConversationId): void {
+    this.#changes = this.#changes.filter((change) => change.conversation !== id)
+  }
 
   /** Updates the last message of a listed conversation. `changes` stops before one that is missing or not about a message. */
   applyToListed(listed: Conversation): Conversation {
@@ -33,13 +40,18 @@ export class RecentChanges {
     return { ...listed, changes, lastMessage }
   }
 
-  #of(id: ConversationId): Change[] { return this.#changes.filter((change) => change.conversation === id) }
+  #of(id: ConversationId): Change[] {
+    return this.#changes.filter((change) => change.conversation === id)
+  }
 }
 
 /** Keeps a change whose message is not stored, if that may be a message in the outbox. */
 export async function keepEarlyChange(tx: Tables, change: Change): Promise<void> {
   if (!(await sendingConversations(tx)).has(change.conversation)) return
-  await tx.meta.put('earlyChanges', [...(await tx.meta.get('earlyChanges')) ?? [], change].slice(-CHANGES_MAX))
+  await tx.meta.put(
+    'earlyChanges',
+    [...((await tx.meta.get('earlyChanges')) ?? []), change].slice(-CHANGES_MAX),
+  )
 }
 
 /** Updates a message as it was first sent. */
@@ -53,14 +65,21 @@ export async function pruneEarlyChanges(tx: Tables, rewritten?: ConversationId):
   const changes = await tx.meta.get('earlyChanges')
   if (!changes?.length) return
   const sending = await sendingConversations(tx)
-  await tx.meta.put('earlyChanges', changes.filter(({ conversation }) => sending.has(conversation) && conversation !== rewritten))
+  await tx.meta.put(
+    'earlyChanges',
+    changes.filter(({ conversation }) => sending.has(conversation) && conversation !== rewritten),
+  )
 }
 
 async function sendingConversations(tx: Tables): Promise<Set<ConversationId>> {
-  return new Set((await tx.outbox.getAll()).filter((item) => !item.failed).map((item) => item.conversation))
+  return new Set(
+    (await tx.outbox.getAll()).filter((item) => !item.failed).map((item) => item.conversation),
+  )
 }
 
 /** A change that is older than its message is from before a restore of the cluster. */
 function replay(message: Message, change: Change): Message {
-  return change.at >= message.at && mayChange(change, message) ? withChange(message, change) : message
+  return change.at >= message.at && mayChange(change, message)
+    ? withChange(message, change)
+    : message
 }

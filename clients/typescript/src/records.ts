@@ -16,31 +16,58 @@ export type CustomData = Record<string, unknown>
 /** Parses the text of a JSON object within the limit on nesting. Anything else, which a member can encrypt, counts as absent. */
 export function parseCustom(text: string | undefined): CustomData | undefined {
   try {
-    return text?.trimStart().startsWith('{') ? boundCustom(JSON.parse(text) as CustomData) : undefined
+    return text?.trimStart().startsWith('{')
+      ? boundCustom(JSON.parse(text) as CustomData)
+      : undefined
   } catch {
     return undefined
   }
 }
 
-export interface Reaction { user: string; text: string }
+export interface Reaction {
+  user: string
+  text: string
+}
 
 /** An MLS handshake, which advances a conversation's keys by one epoch. */
-export interface Handshake { commit: Uint8Array; welcome: Uint8Array; groupInfo: Uint8Array; change: number }
+export interface Handshake {
+  commit: Uint8Array
+  welcome: Uint8Array
+  groupInfo: Uint8Array
+  change: number
+}
 
 /** An MLS payload as sent on the wire: an application message or a handshake. */
-export interface EncryptedPayload { epoch: number; message?: Uint8Array; handshake?: Handshake }
+export interface EncryptedPayload {
+  epoch: number
+  message?: Uint8Array
+  handshake?: Handshake
+}
 
 /** Makes an encrypted message an edit of, or a reaction to, the message that the other fields name. */
-export interface Relation { kind: 'edit' | 'reaction' | 'unknown'; seq: number; sender: string; messageId: string }
+export interface Relation {
+  kind: 'edit' | 'reaction' | 'unknown'
+  seq: number
+  sender: string
+  messageId: string
+}
 
 /** The sequence numbers from `first` to `last`, inclusive. */
-export interface SeqRange { first: number; last: number }
+export interface SeqRange {
+  first: number
+  last: number
+}
 
 /** A device that joined an encrypted conversation, and can read it from then on. */
-export interface NewDevice { user: string; device: string }
+export interface NewDevice {
+  user: string
+  device: string
+}
 
 /** A device that its user has not approved. `key` is its signature key, in hexadecimal. */
-export interface UnapprovedDevice extends NewDevice { key: string }
+export interface UnapprovedDevice extends NewDevice {
+  key: string
+}
 
 /**
  * Encryption status of a message; absent for plaintext.
@@ -53,10 +80,13 @@ export interface UnapprovedDevice extends NewDevice { key: string }
  * Unreadable: `before` (sent before this device had keys), `gone` (keys no longer available),
  * `forged` (failed authentication), `clear` (plaintext in an encrypted conversation).
  */
-export type EncryptionStatus = 'opened' | 'beginning' | 'keys' | 'before' | 'gone' | 'forged' | 'clear' | 'invalid'
+export type EncryptionStatus =
+  'opened' | 'beginning' | 'keys' | 'before' | 'gone' | 'forged' | 'clear' | 'invalid'
 
 /** Whether the message is a valid handshake rather than user content. */
-export function isHandshake({ encryption }: Message): boolean { return encryption === 'keys' || encryption === 'beginning' }
+export function isHandshake({ encryption }: Message): boolean {
+  return encryption === 'keys' || encryption === 'beginning'
+}
 
 /** Whether the message is encrypted and this device lacks its content. */
 export function isUndecrypted({ encryption, deleted }: Message): boolean {
@@ -64,21 +94,33 @@ export function isUndecrypted({ encryption, deleted }: Message): boolean {
 }
 
 /** Whether the message has content that this device can show. */
-export function isReadable({ encryption = 'opened', deleted }: Message): boolean { return !deleted && encryption === 'opened' }
+export function isReadable({ encryption = 'opened', deleted }: Message): boolean {
+  return !deleted && encryption === 'opened'
+}
 
 /** @internal Whether the message is an edit or a reaction. Without its keys, only the sender's flag says so. */
 export function isRelation({ relation, silent, encryption }: Message): boolean {
-  return relation !== undefined || (silent === true && (encryption === 'before' || encryption === 'gone'))
+  return (
+    relation !== undefined ||
+    (silent === true && (encryption === 'before' || encryption === 'gone'))
+  )
 }
 
 /** Whether the message is a handshake or a relation, which is never a preview or unread. */
-export function isControl(message: Message): boolean { return isHandshake(message) || isRelation(message) }
+export function isControl(message: Message): boolean {
+  return isHandshake(message) || isRelation(message)
+}
 
 /** Larger files are not kept for offline use. */
 export const CACHED_FILE_BYTES_MAX = 4 << 20
 
 /** Describes an uploaded file. `asset` is its id in hexadecimal, and `size` is in bytes. */
-export interface Attachment { asset: string; name: string; type: string; size: number }
+export interface Attachment {
+  asset: string
+  name: string
+  type: string
+  size: number
+}
 
 /** Returns the id of the asset that a URI refers to, or undefined for any other URI. */
 export function assetId(uri: string): string | undefined {
@@ -221,7 +263,13 @@ export interface Conversation {
 }
 
 /** A connection receives a channel's messages after `last` and its changes after `lastChange`. */
-export interface ChannelHead { conversation: ConversationId; group: string; last: number; lastChange: number; read: number }
+export interface ChannelHead {
+  conversation: ConversationId
+  group: string
+  last: number
+  lastChange: number
+  read: number
+}
 
 /** An own message that the cluster has not acknowledged. */
 export interface PendingMessage {
@@ -243,32 +291,76 @@ export interface PendingMessage {
   problem?: Problem | undefined
 }
 
-export function toPending({ id, conversation, peer, text, custom, replyTo, thread, files, mentions, at, tried, failed }: OutgoingMessage): PendingMessage {
+export function toPending({
+  id,
+  conversation,
+  peer,
+  text,
+  custom,
+  replyTo,
+  thread,
+  files,
+  mentions,
+  at,
+  tried,
+  failed,
+}: OutgoingMessage): PendingMessage {
   return {
-    messageId: id, conversation, peer, text, custom, replyTo, at, files: files.map(({ blob: _, upload: __, ...file }) => file),
-    status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed, mentions, thread,
+    messageId: id,
+    conversation,
+    peer,
+    text,
+    custom,
+    replyTo,
+    at,
+    files: files.map(({ blob: _, upload: __, ...file }) => file),
+    status: failed ? 'failed' : tried ? 'sending' : 'queued',
+    problem: failed,
+    mentions,
+    thread,
   }
 }
 
 /** Replaces the receiver of a direct message, as a node names it, with the other user. */
 export function withOwnPeer(message: Message, me: string): Message {
-  return message.peer.kind === 'direct' && message.sender !== me ? { ...message, peer: { kind: 'direct', name: message.sender } } : message
+  return message.peer.kind === 'direct' && message.sender !== me
+    ? { ...message, peer: { kind: 'direct', name: message.sender } }
+    : message
 }
 
 /** The URL path at which an upload resumes, and its file key (empty if not encrypted). */
-export interface Upload { at: string; key: string }
+export interface Upload {
+  at: string
+  key: string
+}
 
 /** An attachment of an outgoing message. `upload` is set during the upload, `uri` after it. */
-export interface OutgoingFile extends MediaInfo { name: string; type: string; size: number; blob?: Blob; uri?: string; upload?: Upload }
+export interface OutgoingFile extends MediaInfo {
+  name: string
+  type: string
+  size: number
+  blob?: Blob
+  uri?: string
+  upload?: Upload
+}
 
 /**
  * A message in the outbox. Its id and order number are assigned before the first attempt; `place`
  * is its position in the outbox.
  */
 export interface OutgoingMessage {
-  id: string; conversation: ConversationId; peer: Peer; order: number; place: number
-  text: string; custom?: CustomData | undefined; replyTo: number; files: OutgoingFile[]; at: number
-  mentions?: string[] | undefined; thread?: number | undefined
+  id: string
+  conversation: ConversationId
+  peer: Peer
+  order: number
+  place: number
+  text: string
+  custom?: CustomData | undefined
+  replyTo: number
+  files: OutgoingFile[]
+  at: number
+  mentions?: string[] | undefined
+  thread?: number | undefined
   /** The cluster may have stored it, so retries must use the same id and order number. */
   tried: boolean
   /** Set if it was refused permanently. */
@@ -282,7 +374,14 @@ export interface OutgoingMessage {
 export type MessageOpKind = 'edit' | 'delete' | 'react'
 
 /** A queued edit, deletion or reaction. */
-export interface MessageOp { id: string; conversation: ConversationId; seq: number; kind: MessageOpKind; text: string; place: number }
+export interface MessageOp {
+  id: string
+  conversation: ConversationId
+  seq: number
+  kind: MessageOpKind
+  text: string
+  place: number
+}
 
 /**
  * A change to a conversation or one of its messages, numbered per conversation. `after` is the
@@ -290,9 +389,19 @@ export interface MessageOp { id: string; conversation: ConversationId; seq: numb
  * An edit keeps the fields that it lacks, and a `custom` of null removes the data. See also `isByBackend`.
  */
 export interface Change {
-  conversation: ConversationId; number: number; after: number; by: string; at: number
+  conversation: ConversationId
+  number: number
+  after: number
+  by: string
+  at: number
   what:
-    | { kind: 'edited'; seq: number; text?: string; custom?: CustomData | null; mentions?: string[] }
+    | {
+        kind: 'edited'
+        seq: number
+        text?: string
+        custom?: CustomData | null
+        mentions?: string[]
+      }
     | { kind: 'deleted'; seq: number }
     | { kind: 'reacted'; seq: number; text: string }
     | { kind: 'renamed'; name: string }
@@ -304,18 +413,45 @@ export interface Change {
 }
 
 /** Whether the application's backend made a change to a group, rather than a member. Its `by` is then the group's id. */
-export function isByBackend({ by }: Change, { peer }: Pick<Conversation, 'peer'>): boolean { return peer.kind === 'group' && by === peer.name }
+export function isByBackend({ by }: Change, { peer }: Pick<Conversation, 'peer'>): boolean {
+  return peer.kind === 'group' && by === peer.name
+}
 
 export function newConversation(id: ConversationId, peer: Peer): Conversation {
   return {
-    id, peer, kind: peer.kind, title: peer.name, memberCount: 0, canPost: true, last: 0, at: 0, read: 0, unread: 0, deliveredToAll: 0, readByAll: 0,
-    first: 1, changes: 0, nextOrder: 1, draft: '', left: false,
+    id,
+    peer,
+    kind: peer.kind,
+    title: peer.name,
+    memberCount: 0,
+    canPost: true,
+    last: 0,
+    at: 0,
+    read: 0,
+    unread: 0,
+    deliveredToAll: 0,
+    readByAll: 0,
+    first: 1,
+    changes: 0,
+    nextOrder: 1,
+    draft: '',
+    left: false,
   }
 }
 
 /** @internal Whether the message counts towards the conversation's `unread`. */
-export function isUnread({ read, first, noUnreadUpTo = 0 }: Conversation, message: Message, me: string): boolean {
-  return message.seq > Math.max(read, noUnreadUpTo) && message.seq >= first && message.sender !== me && !message.deleted && !isControl(message)
+export function isUnread(
+  { read, first, noUnreadUpTo = 0 }: Conversation,
+  message: Message,
+  me: string,
+): boolean {
+  return (
+    message.seq > Math.max(read, noUnreadUpTo) &&
+    message.seq >= first &&
+    message.sender !== me &&
+    !message.deleted &&
+    !isControl(message)
+  )
 }
 
 /** Applies a received message to its conversation. Idempotent. */
@@ -327,7 +463,8 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.lastMessage = message
     next.left = false
     // The response to a send can overtake a backlog. Its messages count as unread, as those before a channel's head do.
-    if (old.listed && !old.left && old.last > 0) next.unread += Math.max(0, message.seq - 1 - Math.max(old.last, old.read))
+    if (old.listed && !old.left && old.last > 0)
+      next.unread += Math.max(0, message.seq - 1 - Math.max(old.last, old.read))
     if (isControl(message)) {
       next.lastMessage = old.lastMessage
       if (old.read === message.seq - 1 && !isUndecrypted(message)) next.read = message.seq
@@ -348,16 +485,34 @@ export function withRead(old: Conversation, seq: number, passed = 0): Conversati
 }
 
 function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
-  return old.kind === kind ? old : { ...old, kind, canPost: kind !== 'channel' || (old.role ?? 'member') !== 'member' }
+  return old.kind === kind
+    ? old
+    : { ...old, kind, canPost: kind !== 'channel' || (old.role ?? 'member') !== 'member' }
 }
 
 /** Moves a channel to its head. The messages in between are unknown, so all of them count as unread, unless they may predate the user's joining. */
 export function withHead(old: Conversation, head: ChannelHead, now: number): Conversation {
   const mayBeNewMember = old.left || (!old.listed && head.read === 0)
-  const added = mayBeNewMember ? 0 : Math.max(0, head.last - Math.max(old.last, old.read, old.first - 1))
-  const next = { ...withKind(old, 'channel'), last: Math.max(old.last, head.last), unread: old.unread + added, left: false, headAt: now }
+  const added = mayBeNewMember
+    ? 0
+    : Math.max(0, head.last - Math.max(old.last, old.read, old.first - 1))
+  const next = {
+    ...withKind(old, 'channel'),
+    last: Math.max(old.last, head.last),
+    unread: old.unread + added,
+    left: false,
+    headAt: now,
+  }
   if (head.lastChange === old.changes) return withRead(next, head.read)
-  return withRead({ ...next, changes: head.lastChange, lastMessage: undefined, skipped: { seq: head.last, change: head.lastChange } }, head.read)
+  return withRead(
+    {
+      ...next,
+      changes: head.lastChange,
+      lastMessage: undefined,
+      skipped: { seq: head.last, change: head.lastChange },
+    },
+    head.read,
+  )
 }
 
 /** Sets this user's role, as it was after the change `asOf`, unless a later one is known. */
@@ -375,9 +530,14 @@ export function needsRole({ kind, left, roleAsOf, skipped }: Conversation): bool
 function mergedUnread(old: Conversation, listed: Conversation): number {
   if (old.read <= listed.read && old.last <= listed.last) return listed.unread
   // Before its first list, a device has counted only what was delivered to it.
-  const unread = old.listed ? old.unread + Math.max(0, listed.last - old.last) : Math.max(old.unread, listed.unread)
+  const unread = old.listed
+    ? old.unread + Math.max(0, listed.last - old.last)
+    : Math.max(old.unread, listed.unread)
   const last = Math.max(old.last, listed.last)
-  return Math.max(0, Math.min(unread, listed.unread + last - listed.last, last - Math.max(old.read, listed.read)))
+  return Math.max(
+    0,
+    Math.min(unread, listed.unread + last - listed.last, last - Math.max(old.read, listed.read)),
+  )
 }
 
 /** Merges an entry of the cluster's conversation list into the local one. */
@@ -385,26 +545,43 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   const { lastMessage } = listed
   // Applied changes are not sent again, so nothing would correct an outdated preview.
   const lacksChanges = listed.changes < old.changes
-  const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
+  const isBehind =
+    listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
   const unread = mergedUnread(old, listed)
   // In an encrypted conversation, the cluster's count trusts a sender's claim that a message is a relation.
-  const hasNoUnread = listed.unread === 0 && !listed.unreadCapped && !listed.encrypted && !old.encrypted
+  const hasNoUnread =
+    listed.unread === 0 && !listed.unreadCapped && !listed.encrypted && !old.encrypted
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
   return {
     ...withKind(old, listed.kind),
     // With another peer, what the user writes here would go to another conversation.
     peer: old.encrypted || old.encryptionRequested ? old.peer : listed.peer,
-    title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
-    pinned: listed.pinned, archived: listed.archived, unreadCapped: (listed.unreadCapped && unread >= listed.unread) || undefined,
+    title: listed.title,
+    memberCount: listed.memberCount,
+    custom: listed.custom,
+    muted: listed.muted,
+    left: false,
+    listed: true,
+    pinned: listed.pinned,
+    archived: listed.archived,
+    unreadCapped: (listed.unreadCapped && unread >= listed.unread) || undefined,
     noUnreadUpTo: hasNoUnread ? listed.last : old.noUnreadUpTo,
     retention: lacksChanges ? old.retention : listed.retention,
-    last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
-    lastMessage: isBehind ? unexpired : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
+    last: Math.max(old.last, listed.last),
+    at: Math.max(old.at, listed.at),
+    lastMessage: isBehind
+      ? unexpired
+      : lastMessage && lastMessage.seq === old.lastMessage?.seq
+        ? mergeCopies(old.lastMessage, lastMessage)
+        : lastMessage,
     encrypted: old.encrypted || listed.encrypted,
-    read: Math.max(old.read, listed.read), unread,
-    deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll), readByAll: Math.max(old.readByAll, listed.readByAll),
+    read: Math.max(old.read, listed.read),
+    unread,
+    deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll),
+    readByAll: Math.max(old.readByAll, listed.readByAll),
     unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
-    acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, listed.read), first: Math.max(old.first, listed.first),
+    acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, listed.read),
+    first: Math.max(old.first, listed.first),
   }
 }
 
@@ -418,10 +595,14 @@ export function mergeCopies(old: Message | undefined, received: Message): Messag
   // Whatever else a node sends under its sequence number, a handshake keeps what this device found in it.
   const handshake = [old, received].find(hasNotice) ?? (isHandshake(old) && old)
   if (handshake) return { ...handshake, chain }
-  if (received.deleted && !old.deleted) return { ...received, chain, ...(old.relation && { relation: old.relation }) }
+  if (received.deleted && !old.deleted)
+    return { ...received, chain, ...(old.relation && { relation: old.relation }) }
   // A decrypted message keeps its status and content, whatever a node sends later.
   const isSettled = old.encryption === 'opened'
-  const latest = old.deleted || isSettled || (old.edits > received.edits && !received.encryption) ? old : received
+  const latest =
+    old.deleted || isSettled || (old.edits > received.edits && !received.encryption)
+      ? old
+      : received
   return { ...latest, chain }
 }
 
@@ -440,59 +621,146 @@ export function hasDiverged(old: Message | undefined, received: Message): boolea
 
 /** Resets a conversation whose history was rewritten. Keeps the draft, the warnings and the outbox numbering. */
 export function resetConversation(old: Conversation): Conversation {
-  const { kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt, pausedBy, unapprovedDevices } = old
-  return { ...newConversation(old.id, old.peer), kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt, pausedBy, unapprovedDevices }
+  const {
+    kind,
+    title,
+    memberCount,
+    canPost,
+    nextOrder,
+    draft,
+    encryptionRequested,
+    headAt,
+    pausedBy,
+    unapprovedDevices,
+  } = old
+  return {
+    ...newConversation(old.id, old.peer),
+    kind,
+    title,
+    memberCount,
+    canPost,
+    nextOrder,
+    draft,
+    encryptionRequested,
+    headAt,
+    pausedBy,
+    unapprovedDevices,
+  }
 }
 
 /** Returns the queued edits and reactions of encrypted conversations as operations. */
 export function relationOps(messages: OutgoingMessage[]): MessageOp[] {
   return messages.flatMap(({ id, conversation, relation, text, place }): MessageOp[] => {
-    return relation ? [{ id, conversation, seq: relation.seq, kind: relation.kind === 'edit' ? 'edit' : 'react', text, place }] : []
+    return relation
+      ? [
+          {
+            id,
+            conversation,
+            seq: relation.seq,
+            kind: relation.kind === 'edit' ? 'edit' : 'react',
+            text,
+            place,
+          },
+        ]
+      : []
   })
 }
 
 /** Applies pending operations to a message optimistically. */
 export function withPendingOps(old: Message, ops: MessageOp[], me: string): Message {
-  return ops.filter((op) => op.conversation === old.conversation && op.seq === old.seq).reduce((message, op) => {
-    const what: Change['what'] = op.kind === 'edit' ? { kind: 'edited', seq: old.seq, text: op.text }
-      : op.kind === 'delete' ? { kind: 'deleted', seq: old.seq } : { kind: 'reacted', seq: old.seq, text: op.text }
-    return withChange(message, { conversation: old.conversation, number: 0, after: 0, by: me, at: 0, what })
-  }, old)
+  return ops
+    .filter((op) => op.conversation === old.conversation && op.seq === old.seq)
+    .reduce((message, op) => {
+      const what: Change['what'] =
+        op.kind === 'edit'
+          ? { kind: 'edited', seq: old.seq, text: op.text }
+          : op.kind === 'delete'
+            ? { kind: 'deleted', seq: old.seq }
+            : { kind: 'reacted', seq: old.seq, text: op.text }
+      return withChange(message, {
+        conversation: old.conversation,
+        number: 0,
+        after: 0,
+        by: me,
+        at: 0,
+        what,
+      })
+    }, old)
 }
 
 /** Applies a change to a message. Returns `old` if the change does not affect it. */
 export function withChange(old: Message, change: Change): Message {
   const { what } = change
   if (!('seq' in what) || what.seq !== old.seq) return old
-  const byAdmin = what.kind === 'deleted' && change.by !== old.sender && !old.deletedBy ? { deletedBy: change.by } : undefined
+  const byAdmin =
+    what.kind === 'deleted' && change.by !== old.sender && !old.deletedBy
+      ? { deletedBy: change.by }
+      : undefined
   // The list or a page can show the deletion before its change arrives.
   if (old.deleted) return byAdmin ? { ...old, ...byAdmin } : old
   if (what.kind === 'edited') {
     const { text, custom, mentions } = what
     if (text === undefined && custom === undefined && !mentions) return old
     return {
-      ...old, text: text ?? old.text, edits: old.edits + 1,
-      ...(custom !== undefined && { custom: custom ?? undefined }), ...(mentions && { mentions: mentions.length > 0 ? mentions : undefined }),
+      ...old,
+      text: text ?? old.text,
+      edits: old.edits + 1,
+      ...(custom !== undefined && { custom: custom ?? undefined }),
+      ...(mentions && { mentions: mentions.length > 0 ? mentions : undefined }),
     }
   }
   if (what.kind === 'deleted') {
-    return { ...old, ...byAdmin, text: '', custom: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], deleted: true }
+    return {
+      ...old,
+      ...byAdmin,
+      text: '',
+      custom: undefined,
+      uris: [],
+      attachments: undefined,
+      mentions: undefined,
+      reactions: [],
+      deleted: true,
+    }
   }
   const others = old.reactions.filter((reaction) => reaction.user !== change.by)
-  return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
+  return {
+    ...old,
+    reactions: what.text ? [...others, { user: change.by, text: what.text }] : others,
+  }
 }
 
 /** Only a relation changes the content of an encrypted message, since a node could forge a change. Nothing changes a handshake. */
 export function mayChange({ what }: Change, message: Message): boolean {
-  return !message.encryption || (what.kind === 'deleted' && !isHandshake(message) && !hasNotice(message))
+  return (
+    !message.encryption || (what.kind === 'deleted' && !isHandshake(message) && !hasNotice(message))
+  )
 }
 
 /** Converts an outgoing message that the cluster accepted. */
-export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, at: number): Message {
+export function toStoredMessage(
+  sent: OutgoingMessage,
+  me: string,
+  seq: number,
+  at: number,
+): Message {
   return {
-    conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text, custom: sent.custom,
-    uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo, thread: sent.thread,
-    edits: 0, deleted: false, reactions: [], ...(sent.sealed ? { encryption: 'opened' as const } : {}), chain: '',
+    conversation: sent.conversation,
+    seq,
+    sender: me,
+    peer: sent.peer,
+    messageId: sent.id,
+    at,
+    text: sent.text,
+    custom: sent.custom,
+    uris: sent.files.flatMap((file) => file.uri ?? []),
+    attachments: toAttachments(sent.files),
+    replyTo: sent.replyTo,
+    thread: sent.thread,
+    edits: 0,
+    deleted: false,
+    reactions: [],
+    ...(sent.sealed ? { encryption: 'opened' as const } : {}),
+    chain: '',
     ...(sent.mentions && { mentions: sent.mentions }),
     ...(sent.relation && { relation: sent.relation }),
   }
@@ -500,7 +768,10 @@ export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, 
 
 /** Numbers one conversation's pending messages consecutively from `next`, in outbox order. */
 export function renumber(pending: OutgoingMessage[], next: number): OutgoingMessage[] {
-  return pending.filter((message) => !message.failed).sort((a, b) => a.place - b.place).map((message, at) => ({ ...message, order: next + at }))
+  return pending
+    .filter((message) => !message.failed)
+    .sort((a, b) => a.place - b.place)
+    .map((message, at) => ({ ...message, order: next + at }))
 }
 
 /**
@@ -526,8 +797,17 @@ export function afterLastGap(messages: Message[]): Message[] {
  * Returns the sequence number before which to fetch history, or 0. A fetch is needed if there is a
  * gap, or fewer than `wanted` messages below `before`.
  */
-export function nextPageToFetch(conversation: Conversation, messages: Message[], wanted: number, before = Infinity): number {
-  const gap = findGap(messages.map((message) => message.seq), Math.min(conversation.last, before - 1), conversation.first)
+export function nextPageToFetch(
+  conversation: Conversation,
+  messages: Message[],
+  wanted: number,
+  before = Infinity,
+): number {
+  const gap = findGap(
+    messages.map((message) => message.seq),
+    Math.min(conversation.last, before - 1),
+    conversation.first,
+  )
   const oldest = messages[0]?.seq ?? 0
   return gap || (messages.length < wanted && oldest > conversation.first ? oldest : 0)
 }

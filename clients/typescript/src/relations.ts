@@ -14,51 +14,102 @@ import { decodeBody } from './wire.js'
 const REACTION_BYTES_MAX = 64
 
 /** A row of the index. `seq` and `sender` are those of the relation, and `target` is the `seq` that it changes. */
-export interface StoredRelation extends Position { key: string; sender: string; kind: Relation['kind']; target: number; text: string }
+export interface StoredRelation extends Position {
+  key: string
+  sender: string
+  kind: Relation['kind']
+  target: number
+  text: string
+}
 
 function prefixOf(conversation: string, sender: string, relation: Relation): string {
   return `${numbered(conversation, relation.seq)}/${JSON.stringify([relation.kind, sender, relation.sender, relation.messageId])}`
 }
 
-function relationTo({ seq, sender, messageId }: Message, kind: Relation['kind']): Relation { return { kind, seq, sender, messageId } }
+function relationTo({ seq, sender, messageId }: Message, kind: Relation['kind']): Relation {
+  return { kind, seq, sender, messageId }
+}
 
-function fitsReaction(text: string): boolean { return new TextEncoder().encode(text).length <= REACTION_BYTES_MAX }
+function fitsReaction(text: string): boolean {
+  return new TextEncoder().encode(text).length <= REACTION_BYTES_MAX
+}
 
 /** Returns the relation that carries out this user's edit or reaction. Throws if the others would ignore it. */
-export function toRelation({ kind, text }: Pick<MessageOp, 'kind' | 'text'>, target: Message | undefined, me: string): Relation {
-  if (!target || !canBeTarget(target)) throw invalid('message', 'must be a message that this device can read')
-  if (kind === 'edit' && (target.sender !== me || target.system)) throw invalid('message', 'must be an own message')
-  if (kind !== 'edit' && !fitsReaction(text)) throw invalid('reaction', `must have at most ${REACTION_BYTES_MAX} bytes`)
+export function toRelation(
+  { kind, text }: Pick<MessageOp, 'kind' | 'text'>,
+  target: Message | undefined,
+  me: string,
+): Relation {
+  if (!target || !canBeTarget(target))
+    throw invalid('message', 'must be a message that this device can read')
+  if (kind === 'edit' && (target.sender !== me || target.system))
+    throw invalid('message', 'must be an own message')
+  if (kind !== 'edit' && !fitsReaction(text))
+    throw invalid('reaction', `must have at most ${REACTION_BYTES_MAX} bytes`)
   return relationTo(target, kind === 'edit' ? 'edit' : 'reaction')
 }
 
-function canBeTarget(message: Message): boolean { return isReadable(message) && !isControl(message) }
+function canBeTarget(message: Message): boolean {
+  return isReadable(message) && !isControl(message)
+}
 
 /** Adds a decrypted relation to the index, unless it is invalid for any target. Returns whether it did. */
-export async function indexRelation(tx: Tables, { conversation, seq, sender, text }: Message, relation: Relation): Promise<boolean> {
+export async function indexRelation(
+  tx: Tables,
+  { conversation, seq, sender, text }: Message,
+  relation: Relation,
+): Promise<boolean> {
   const { kind, seq: target } = relation
-  const isAllowed = kind === 'edit' ? sender === relation.sender : kind === 'reaction' && fitsReaction(text)
+  const isAllowed =
+    kind === 'edit' ? sender === relation.sender : kind === 'reaction' && fitsReaction(text)
   if (!isAllowed || target < 1 || target >= seq) return false
-  await tx.relations.put({ key: numbered(prefixOf(conversation, sender, relation), seq), conversation, seq, sender, kind, target, text })
+  await tx.relations.put({
+    key: numbered(prefixOf(conversation, sender, relation), seq),
+    conversation,
+    seq,
+    sender,
+    kind,
+    target,
+    text,
+  })
   tx.lastTargets.delete(conversation)
   return true
 }
 
-export function unindexRelation(tx: Tables, { conversation, seq, sender }: Message, relation: Relation): Promise<void> {
+export function unindexRelation(
+  tx: Tables,
+  { conversation, seq, sender }: Message,
+  relation: Relation,
+): Promise<void> {
   return tx.relations.delete(numbered(prefixOf(conversation, sender, relation), seq))
 }
 
 /** Applies the latest relation of one kind and sender. Without any, it undoes what an earlier one did. */
-export async function withLatestRelation(tx: Tables, target: Message, kind: Relation['kind'], sender: string): Promise<Message> {
+export async function withLatestRelation(
+  tx: Tables,
+  target: Message,
+  kind: Relation['kind'],
+  sender: string,
+): Promise<Message> {
   if (!canBeTarget(target)) return target
-  const [latest] = await tx.relations.getAll(between(prefixOf(target.conversation, sender, relationTo(target, kind)), 0, Infinity), 1)
+  const [latest] = await tx.relations.getAll(
+    between(prefixOf(target.conversation, sender, relationTo(target, kind)), 0, Infinity),
+    1,
+  )
   if (kind === 'reaction') {
-    if ((target.reactions.find(({ user }) => user === sender)?.text ?? '') === (latest?.text ?? '')) return target
+    if ((target.reactions.find(({ user }) => user === sender)?.text ?? '') === (latest?.text ?? ''))
+      return target
     const others = target.reactions.filter(({ user }) => user !== sender)
-    return { ...target, reactions: latest?.text ? [...others, { user: sender, text: latest.text }] : others }
+    return {
+      ...target,
+      reactions: latest?.text ? [...others, { user: sender, text: latest.text }] : others,
+    }
   }
   if (kind !== 'edit' || sender !== target.sender || target.system) return target
-  if (latest) return latest.text === target.text && target.edits > 0 ? target : { ...target, text: latest.text, edits: target.edits + 1 }
+  if (latest)
+    return latest.text === target.text && target.edits > 0
+      ? target
+      : { ...target, text: latest.text, edits: target.edits + 1 }
   const original = target.edits > 0 && (await tx.plaintexts.get(keyOf(target)))
   return original ? { ...target, text: decodeBody(original.body).text, edits: 0 } : target
 }
@@ -67,12 +118,16 @@ export async function withLatestRelation(tx: Tables, target: Message, kind: Rela
 export async function withRelations(tx: Tables, target: Message): Promise<Message> {
   const { conversation, seq } = target
   // Messages mostly arrive in order, before any relation to them, and then need no lookup.
-  const lastTarget = tx.lastTargets.get(conversation) ?? (await tx.relations.getAll(between(conversation, 0, Infinity), 1))[0]?.target ?? 0
+  const lastTarget =
+    tx.lastTargets.get(conversation) ??
+    (await tx.relations.getAll(between(conversation, 0, Infinity), 1))[0]?.target ??
+    0
   tx.lastTargets.set(conversation, lastTarget)
   if (seq > lastTarget) return target
   const applied = new Set<string>()
   await tx.relations.forEach(between(conversation, seq, seq + 1), async ({ kind, sender }) => {
-    if (!applied.has(`${kind} ${sender}`)) target = await withLatestRelation(tx, target, kind, sender)
+    if (!applied.has(`${kind} ${sender}`))
+      target = await withLatestRelation(tx, target, kind, sender)
     applied.add(`${kind} ${sender}`)
   })
   return target

@@ -11,9 +11,20 @@ import type { TokenProvider, TokenRequest } from './types.js'
 
 const NOW = 1_700_000_000_000
 const ORIGIN = 'https://chat.example'
-const session = (renewAt: number): Session => ({ user: 'alice', device: '1', access: 'old', refresh: 'r', renewAt })
+const session = (renewAt: number): Session => ({
+  user: 'alice',
+  device: '1',
+  access: 'old',
+  refresh: 'r',
+  renewAt,
+})
 
-type Handler = (call: { method: string; path: string; headers: Headers; body: unknown }) => Response | Promise<Response>
+type Handler = (call: {
+  method: string
+  path: string
+  headers: Headers
+  body: unknown
+}) => Response | Promise<Response>
 
 function stubFetch(answer: Handler): void {
   vi.stubGlobal('fetch', async (url: string, { method = 'GET', headers, body }: RequestInit) => {
@@ -30,7 +41,12 @@ function shared(first?: Session): Store {
 const lock = new Tabs(undefined, () => {})
 function tab(store: Store, token?: TokenProvider): RestClient {
   const provider = token && { userId: 'alice', token }
-  return new RestClient(ORIGIN, store, { network: createNetwork(), provider, exclusively: (body) => lock.exclusively(body), onSessionChanged() {} })
+  return new RestClient(ORIGIN, store, {
+    network: createNetwork(),
+    provider,
+    exclusively: (body) => lock.exclusively(body),
+    onSessionChanged() {},
+  })
 }
 
 function problem(status: number, code: string): Response {
@@ -46,7 +62,13 @@ class Tokens {
   next(): Response {
     this.given += 1
     const now = Date.now() + this.ahead
-    const next = { userId: 'alice', deviceId: '1', accessToken: `access ${this.given}`, refreshToken: 'r', expiresAt: new Date(now + 60_000).toISOString() }
+    const next = {
+      userId: 'alice',
+      deviceId: '1',
+      accessToken: `access ${this.given}`,
+      refreshToken: 'r',
+      expiresAt: new Date(now + 60_000).toISOString(),
+    }
     return new Response(JSON.stringify(next), { headers: { date: new Date(now).toUTCString() } })
   }
 }
@@ -100,27 +122,49 @@ test('a call with a rejected token is retried once with a new one', async () => 
   stubFetch(({ path, headers }) => {
     if (path === '/v1/sessions/refresh') return tokens.next()
     shown.push(headers.get('authorization'))
-    return headers.get('authorization') === 'Bearer access 1' ? new Response('{"sessions":[]}') : problem(401, 'unauthenticated')
+    return headers.get('authorization') === 'Bearer access 1'
+      ? new Response('{"sessions":[]}')
+      : problem(401, 'unauthenticated')
   })
   expect(await tab(shared(session(Infinity))).devices()).toEqual([])
   expect(shown).toEqual(['Bearer old', 'Bearer access 1'])
 })
 
-const jwt = (claims: object) => `e30.${btoa(JSON.stringify({ sub: 'alice', exp: Date.now() / 1_000 + 60, ...claims }))}.`
+const jwt = (claims: object) =>
+  `e30.${btoa(JSON.stringify({ sub: 'alice', exp: Date.now() / 1_000 + 60, ...claims }))}.`
 /** Answers as a node would for a token whose claims name its device. */
 function listSessions(headers: Headers): Response {
-  const { device } = JSON.parse(atob(headers.get('authorization')!.split('.')[1]!)) as { device: string }
-  return Response.json({ sessions: [{ deviceId: 'other', current: false }, { deviceId: device, current: true }] })
+  const { device } = JSON.parse(atob(headers.get('authorization')!.split('.')[1]!)) as {
+    device: string
+  }
+  return Response.json({
+    sessions: [
+      { deviceId: 'other', current: false },
+      { deviceId: device, current: true },
+    ],
+  })
 }
 
 test('a minted session is requested once, refreshed, and replaced only when it has ended', async () => {
   const tokens = new Tokens()
   let hasEnded = false
-  stubFetch(({ path, headers }) => (path === '/v1/sessions' ? listSessions(headers) : hasEnded ? problem(401, 'stale_refresh') : tokens.next()))
+  stubFetch(({ path, headers }) =>
+    path === '/v1/sessions'
+      ? listSessions(headers)
+      : hasEnded
+        ? problem(401, 'stale_refresh')
+        : tokens.next(),
+  )
   const reasons: string[] = []
   const mint: TokenProvider = ({ reason }) => {
     const deviceId = String(reasons.push(reason))
-    return { userId: 'alice', deviceId, accessToken: jwt({ device: deviceId }), refreshToken: 'r', expiresAt: '' }
+    return {
+      userId: 'alice',
+      deviceId,
+      accessToken: jwt({ device: deviceId }),
+      refreshToken: 'r',
+      expiresAt: '',
+    }
   }
   const store = shared()
   await Promise.all([tab(store, mint).start(), tab(store, mint).start()])
@@ -136,20 +180,31 @@ test('an issuer is asked before expiry and after a rejection, always for the sam
   stubFetch(({ headers }) => listSessions(headers))
   const requests: TokenRequest[] = []
   const store = shared()
-  const rest = tab(store, (request) => jwt({ device: request.installationId, jti: requests.push(request) }))
+  const rest = tab(store, (request) =>
+    jwt({ device: request.installationId, jti: requests.push(request) }),
+  )
   await rest.start()
   await store.record([{ type: 'resume', token: 'kept' }], 'alice', '')
   vi.setSystemTime(NOW + 50_000)
   rest.invalidateToken((await rest.session())!.access)
   await rest.session()
-  expect(requests).toEqual(['start', 'expiring', 'rejected'].map((reason) => ({ reason, installationId: requests[0]!.installationId })))
+  expect(requests).toEqual(
+    ['start', 'expiring', 'rejected'].map((reason) => ({
+      reason,
+      installationId: requests[0]!.installationId,
+    })),
+  )
   expect(await store.resumeToken()).toBe('kept')
 })
 
 test('a failing callback keeps the session, null ends it, and the token of another user is refused', async () => {
   const store = shared({ ...session(0), refresh: '' })
-  await expect(tab(store, () => Promise.reject(new Error('down'))).session()).rejects.toMatchObject({ code: 'token_unavailable', retryable: true })
-  await expect(tab(store, () => jwt({ sub: 'eve' })).session()).rejects.toMatchObject({ field: 'token' })
+  await expect(tab(store, () => Promise.reject(new Error('down'))).session()).rejects.toMatchObject(
+    { code: 'token_unavailable', retryable: true },
+  )
+  await expect(tab(store, () => jwt({ sub: 'eve' })).session()).rejects.toMatchObject({
+    field: 'token',
+  })
   expect(await store.session()).toBeDefined()
   expect(await tab(store, () => null).session()).toBeUndefined()
   expect(await store.session()).toBeUndefined()
@@ -158,12 +213,28 @@ test('a failing callback keeps the session, null ends it, and the token of anoth
 test('each key package comes with the device that published it', async () => {
   stubFetch(({ path }) => {
     const user = /^\/v1\/users\/(.*)\/key-packages$/.exec(path)?.[1]
-    if (user) return Response.json({ keyPackages: [{ deviceId: `of ${user}`, keyPackage: btoa(user) }] })
-    return Response.json({ members: ['alice', 'ben', 'cleo'].map((userId) => ({ userId, role: 'member' })) })
+    if (user)
+      return Response.json({ keyPackages: [{ deviceId: `of ${user}`, keyPackage: btoa(user) }] })
+    return Response.json({
+      members: ['alice', 'ben', 'cleo'].map((userId) => ({ userId, role: 'member' })),
+    })
   })
-  const request = { kind: 'roster' as const, id: '', peer: { kind: 'group' as const, name: 'crew' }, of: ['ben', 'cleo'] }
-  const packages = ['ben', 'cleo'].map((user) => ({ user, device: `of ${user}`, bytes: new TextEncoder().encode(user) }))
-  expect(await tab(shared(session(Infinity))).executeKeyRequest(request, 'alice')).toEqual({ kind: 'roster', members: ['alice', 'ben', 'cleo'], packages })
+  const request = {
+    kind: 'roster' as const,
+    id: '',
+    peer: { kind: 'group' as const, name: 'crew' },
+    of: ['ben', 'cleo'],
+  }
+  const packages = ['ben', 'cleo'].map((user) => ({
+    user,
+    device: `of ${user}`,
+    bytes: new TextEncoder().encode(user),
+  }))
+  expect(await tab(shared(session(Infinity))).executeKeyRequest(request, 'alice')).toEqual({
+    kind: 'roster',
+    members: ['alice', 'ben', 'cleo'],
+    packages,
+  })
 })
 
 /** A fake tus 1.0 server. */
@@ -180,13 +251,18 @@ class Uploads {
     const at = method === 'POST' ? this.all.push(new Uint8Array()) - 1 : Number(path.split('-')[1])
     const here = this.all[at]!
     if (method !== 'POST' && at < this.gone) return problem(503, 'unavailable')
-    if (method === 'HEAD') return new Response(null, { headers: { 'upload-offset': String(here.length) } })
-    if (method === 'PATCH' && Number(headers.get('upload-offset')) !== here.length) return problem(409, 'offset_mismatch')
+    if (method === 'HEAD')
+      return new Response(null, { headers: { 'upload-offset': String(here.length) } })
+    if (method === 'PATCH' && Number(headers.get('upload-offset')) !== here.length)
+      return problem(409, 'offset_mismatch')
     const broken = this.breaks.shift()
     const received = new Uint8Array(await (body as Blob).slice(0, broken).arrayBuffer())
     this.all[at] = Buffer.concat([here, received])
     if (broken !== undefined) throw new TypeError('the network is gone')
-    return new Response(null, { status: method === 'POST' ? 201 : 204, headers: { location: `/v1/uploads/2-${at}` } })
+    return new Response(null, {
+      status: method === 'POST' ? 201 : 204,
+      headers: { location: `/v1/uploads/2-${at}` },
+    })
   }
 }
 
@@ -194,8 +270,14 @@ const BYTES = Uint8Array.from({ length: 2_500_000 }, (_, at) => at % 251)
 
 /** Makes one upload attempt, and appends its resume path to `addresses`. */
 function upload(addresses: string[], progress: (part: number) => void = () => {}): Promise<string> {
-  const onCreated = async (at: string) => { addresses.push(at) }
-  return tab(shared(session(Infinity))).upload(new Blob([BYTES]), { name: '写真.png', type: 'image/png' }, { resumeFrom: addresses.at(-1), onCreated, onProgress: progress })
+  const onCreated = async (at: string) => {
+    addresses.push(at)
+  }
+  return tab(shared(session(Infinity))).upload(
+    new Blob([BYTES]),
+    { name: '写真.png', type: 'image/png' },
+    { resumeFrom: addresses.at(-1), onCreated, onProgress: progress },
+  )
 }
 
 test('an interrupted upload resumes, even in another tab', async () => {

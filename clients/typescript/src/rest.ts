@@ -1,18 +1,57 @@
 // Client for the cluster's REST API (docs/openapi.json). It renews tokens, one tab at a time.
 
-import { boundCount, boundId, boundMessage, boundRanges, boundTime, checkConversationId } from './bounds.js'
+import {
+  boundCount,
+  boundId,
+  boundMessage,
+  boundRanges,
+  boundTime,
+  checkConversationId,
+} from './bounds.js'
 import type { WebTransportInfo } from './connection.js'
-import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT, SynodError } from './errors.js'
-import { fetchResponse, pathSegment, readError, readJson, REQUEST_TIMEOUT_MS, unreachable, type FetchOptions } from './http.js'
+import {
+  CLOSED,
+  invalid,
+  isAuthProblem,
+  localProblem,
+  notInChannel,
+  SIGNED_OUT,
+  SynodError,
+} from './errors.js'
+import {
+  fetchResponse,
+  pathSegment,
+  readError,
+  readJson,
+  REQUEST_TIMEOUT_MS,
+  unreachable,
+  type FetchOptions,
+} from './http.js'
 import type { Peer } from './ids.js'
 import { toJson } from './json.js'
 import type { ByteSource } from './keys/file.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
 import { sanitizeMentions } from './mentions.js'
 import type { Network } from './network.js'
-import { newConversation, toAttachments, withOwnPeer, type Conversation, type CustomData, type Message, type SeqRange } from './records.js'
+import {
+  newConversation,
+  toAttachments,
+  withOwnPeer,
+  type Conversation,
+  type CustomData,
+  type Message,
+  type SeqRange,
+} from './records.js'
 import type { Session, Store } from './store.js'
-import type { Device, Group, SessionTokens, ThreadPage, ThreadPageOptions, TokenProvider, TokenRequest } from './types.js'
+import type {
+  Device,
+  Group,
+  SessionTokens,
+  ThreadPage,
+  ThreadPageOptions,
+  TokenProvider,
+  TokenRequest,
+} from './types.js'
 
 export interface RestOptions {
   network: Pick<Network, 'fetch'>
@@ -76,9 +115,17 @@ export class RestClient {
 
   readonly #closed = new AbortController()
 
-  constructor(readonly origin: string, private readonly store: Store, private readonly options: RestOptions) { this.baseUrl = origin }
+  constructor(
+    readonly origin: string,
+    private readonly store: Store,
+    private readonly options: RestOptions,
+  ) {
+    this.baseUrl = origin
+  }
 
-  close(): void { this.#closed.abort() }
+  close(): void {
+    this.#closed.abort()
+  }
 
   /** Asks the token callback for a session, unless one of its user is stored. */
   async start(): Promise<void> {
@@ -99,7 +146,8 @@ export class RestClient {
   }
 
   signIn(userId: string, password: string, deviceName: string): Promise<Session> {
-    if (this.options.provider) throw invalid('token', 'is set, so this client does not sign in with a password')
+    if (this.options.provider)
+      throw invalid('token', 'is set, so this client does not sign in with a password')
     return this.#requestSession('/v1/sessions', { userId, password, deviceName })
   }
 
@@ -109,13 +157,18 @@ export class RestClient {
     // The lock keeps a tab whose connection this closes from asking for a new session.
     await this.options.exclusively(async () => {
       const session = await this.store.session()
-      if (session) await this.#send('DELETE', '/v1/sessions/current', `Bearer ${session.access}`).catch(() => {})
+      if (session)
+        await this.#send('DELETE', '/v1/sessions/current', `Bearer ${session.access}`).catch(
+          () => {},
+        )
       await this.store.clear()
     })
   }
 
   /** Marks an access token as rejected, which forces a renewal. */
-  invalidateToken(token: string): void { this.#rejectedToken = token }
+  invalidateToken(token: string): void {
+    this.#rejectedToken = token
+  }
 
   /** Returns the session, renewing its access token if needed; undefined if signed out. */
   async session(at = this.baseUrl): Promise<Session | undefined> {
@@ -127,7 +180,9 @@ export class RestClient {
       if (!old || this.#isFresh(old)) return old
       const renewed = await this.#renew(old, at).catch((error: unknown) => {
         // What waits for the token, such as an upload, must not fail for good.
-        throw error instanceof SynodError && error.code !== 'closed' ? new SynodError({ ...error.problem, retryable: true }, { cause: error.cause }) : error
+        throw error instanceof SynodError && error.code !== 'closed'
+          ? new SynodError({ ...error.problem, retryable: true }, { cause: error.cause })
+          : error
       })
       this.#rejectedToken = ''
       if (!renewed) await this.store.clearSession()
@@ -138,105 +193,196 @@ export class RestClient {
     })
   }
 
-  #isFresh(session: Session): boolean { return session.access !== this.#rejectedToken && session.renewAt > Date.now() }
+  #isFresh(session: Session): boolean {
+    return session.access !== this.#rejectedToken && session.renewAt > Date.now()
+  }
 
   /** The refresh token comes first, because it keeps the device and with it the encryption keys. */
   async #renew(old: Session, at: string): Promise<Session | undefined> {
-    if (!old.refresh) return this.#requestToken(old.access === this.#rejectedToken ? 'rejected' : 'expiring', at)
+    if (!old.refresh)
+      return this.#requestToken(old.access === this.#rejectedToken ? 'rejected' : 'expiring', at)
     try {
       return await this.#requestSession('/v1/sessions/refresh', { refreshToken: old.refresh }, at)
     } catch (error) {
       // Only the cluster ends a session. A proxy's 403, 408 or 429 is a lost response.
-      if (!(error instanceof SynodError) || (error.code !== 'stale_refresh' && !isAuthProblem(error.problem))) throw error
+      if (
+        !(error instanceof SynodError) ||
+        (error.code !== 'stale_refresh' && !isAuthProblem(error.problem))
+      )
+        throw error
       return this.#requestToken('rejected', at)
     }
   }
 
   async #requestSession(path: string, body: object, at = this.baseUrl): Promise<Session> {
     const response = await this.#sendJson('POST', path, '', body, at)
-    const { userId, deviceId, accessToken, refreshToken, expiresAt } = await readJson<SessionTokens>(response)
-    return { user: userId, device: deviceId, access: accessToken, refresh: refreshToken, renewAt: renewalTime(Date.parse(expiresAt), response) }
+    const { userId, deviceId, accessToken, refreshToken, expiresAt } =
+      await readJson<SessionTokens>(response)
+    return {
+      user: userId,
+      device: deviceId,
+      access: accessToken,
+      refresh: refreshToken,
+      renewAt: renewalTime(Date.parse(expiresAt), response),
+    }
   }
 
   /** Returns the session that the token callback provides; undefined if there is none. */
   async #requestToken(reason: TokenRequest['reason'], at: string): Promise<Session | undefined> {
     const { provider } = this.options
     if (!provider) return undefined
-    const result = await this.#callProvider(provider.token, { reason, installationId: await this.store.installationId() })
+    const result = await this.#callProvider(provider.token, {
+      reason,
+      installationId: await this.store.installationId(),
+    })
     if (result === null) return undefined
-    const [access, refresh = ''] = typeof result === 'string' ? [result] : [result?.accessToken, result?.refreshToken]
+    const [access, refresh = ''] =
+      typeof result === 'string' ? [result] : [result?.accessToken, result?.refreshToken]
     const claims = readClaims(access)
     if (!claims) throw invalid('token', 'must return a session, a JWT or null')
-    if (claims.sub !== provider.userId) throw invalid('token', `returned a token of ${claims.sub}, but userId is ${provider.userId}`)
+    if (claims.sub !== provider.userId)
+      throw invalid('token', `returned a token of ${claims.sub}, but userId is ${provider.userId}`)
     // This checks the token, and tells which device it opens and what the node's time is.
     const response = await this.#sendJson('GET', '/v1/sessions', `Bearer ${access}`, undefined, at)
-    const device = await readJson(response, ({ sessions }: { sessions: Device[] }) => sessions.find(({ current }) => current)?.deviceId)
+    const device = await readJson(
+      response,
+      ({ sessions }: { sessions: Device[] }) => sessions.find(({ current }) => current)?.deviceId,
+    )
     if (!device) throw new SynodError({ ...SIGNED_OUT, retryable: true })
-    return { user: provider.userId, device, access, refresh, renewAt: renewalTime((claims.exp ?? Infinity) * 1_000, response) }
+    return {
+      user: provider.userId,
+      device,
+      access,
+      refresh,
+      renewAt: renewalTime((claims.exp ?? Infinity) * 1_000, response),
+    }
   }
 
-  async #callProvider(token: TokenProvider, request: TokenRequest): Promise<Awaited<ReturnType<TokenProvider>>> {
+  async #callProvider(
+    token: TokenProvider,
+    request: TokenRequest,
+  ): Promise<Awaited<ReturnType<TokenProvider>>> {
     const { signal } = this.#closed
     if (signal.aborted) throw new SynodError(CLOSED)
     let giveUp = () => {}
-    const timeout = new Promise<never>((_, reject) => { giveUp = () => reject(new Error('it did not answer in time')) })
+    const timeout = new Promise<never>((_, reject) => {
+      giveUp = () => reject(new Error('it did not answer in time'))
+    })
     const timer = setTimeout(giveUp, TOKEN_TIMEOUT_MS)
     signal.addEventListener('abort', giveUp)
     try {
       return await Promise.race([token(request), timeout])
     } catch (cause) {
       const detail = `The token callback failed: ${cause instanceof Error ? cause.message : String(cause)}`
-      throw new SynodError(localProblem(cause instanceof SynodError && cause.code === 'suspended' ? cause.code : 'token_unavailable', detail, { retryable: true }), { cause })
+      throw new SynodError(
+        localProblem(
+          cause instanceof SynodError && cause.code === 'suspended'
+            ? cause.code
+            : 'token_unavailable',
+          detail,
+          { retryable: true },
+        ),
+        { cause },
+      )
     } finally {
       clearTimeout(timer)
       signal.removeEventListener('abort', giveUp)
     }
   }
 
-  async conversations(me: string): Promise<{ all: Conversation[]; complete: boolean; unavailable: boolean }> {
+  async conversations(
+    me: string,
+  ): Promise<{ all: Conversation[]; complete: boolean; unavailable: boolean }> {
     const all: Conversation[] = []
     let unavailable = false
     let after: string | null = ''
-    for (let pages = 0; after !== null && all.length < LISTED_MAX && pages < LIST_PAGES_MAX; pages += 1) {
-      after = await this.#get(`/v1/conversations?limit=${LIST_PAGE_MAX}${after && `&after=${after}`}`, (page: ListPage): string | null => {
-        all.push(...page.conversations.slice(0, LISTED_MAX).map((entry) => toConversation(entry, me)))
-        if (page.unavailable?.length) unavailable = true
-        return typeof page.next_after === 'string' ? page.next_after : null
-      })
+    for (
+      let pages = 0;
+      after !== null && all.length < LISTED_MAX && pages < LIST_PAGES_MAX;
+      pages += 1
+    ) {
+      after = await this.#get(
+        `/v1/conversations?limit=${LIST_PAGE_MAX}${after && `&after=${after}`}`,
+        (page: ListPage): string | null => {
+          all.push(
+            ...page.conversations.slice(0, LISTED_MAX).map((entry) => toConversation(entry, me)),
+          )
+          if (page.unavailable?.length) unavailable = true
+          return typeof page.next_after === 'string' ? page.next_after : null
+        },
+      )
     }
     return { all, complete: after === null && !unavailable, unavailable }
   }
 
   /** `unavailable` lists the conversations that were not searched. If `isIndexing`, older messages were not searched. */
-  async search(query: string, me: string): Promise<{ messages: Message[]; unavailable: string[]; isIndexing: boolean }> {
+  async search(
+    query: string,
+    me: string,
+  ): Promise<{ messages: Message[]; unavailable: string[]; isIndexing: boolean }> {
     const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}`
-    return this.#get(path, (page: MessagePage & { unavailable?: string[]; incomplete: boolean }) => {
-      return { messages: toMessages(page, me), unavailable: page.unavailable?.map(boundId) ?? [], isIndexing: page.incomplete }
-    })
+    return this.#get(
+      path,
+      (page: MessagePage & { unavailable?: string[]; incomplete: boolean }) => {
+        return {
+          messages: toMessages(page, me),
+          unavailable: page.unavailable?.map(boundId) ?? [],
+          isIndexing: page.incomplete,
+        }
+      },
+    )
   }
 
   /** Returns a page of messages before or around an existing one. Encrypted messages have no content. */
-  async history(id: string, anchor: { before: number } | { around: number }, me: string): Promise<Message[]> {
-    const query = 'before' in anchor ? `before_id=${id}-${anchor.before}` : `around_id=${id}-${anchor.around}`
-    return this.#get(`/v1/conversations/${id}/messages?limit=${HISTORY_PAGE_MAX}&${query}`, (page: MessagePage) => toMessages(page, me))
+  async history(
+    id: string,
+    anchor: { before: number } | { around: number },
+    me: string,
+  ): Promise<Message[]> {
+    const query =
+      'before' in anchor ? `before_id=${id}-${anchor.before}` : `around_id=${id}-${anchor.around}`
+    return this.#get(
+      `/v1/conversations/${id}/messages?limit=${HISTORY_PAGE_MAX}&${query}`,
+      (page: MessagePage) => toMessages(page, me),
+    )
   }
 
   /** Returns a page of a thread, which starts with its root. `next` is the `after` of the next page. */
-  async thread(id: string, root: number, { after, limit = HISTORY_PAGE_MAX }: ThreadPageOptions, me: string): Promise<ThreadPage> {
+  async thread(
+    id: string,
+    root: number,
+    { after, limit = HISTORY_PAGE_MAX }: ThreadPageOptions,
+    me: string,
+  ): Promise<ThreadPage> {
     const path = `/v1/messages/${pathSegment('message', `${id}-${root}`)}/replies?limit=${limit}${after ? `&after_id=${id}-${after}` : ''}`
     return this.#get(path, (page: MessagePage & { next_after_id?: string | null }) => {
-      return { messages: toMessages(page, me), next: boundCount(Number(page.next_after_id?.split('-')[1])) || null }
+      return {
+        messages: toMessages(page, me),
+        next: boundCount(Number(page.next_after_id?.split('-')[1])) || null,
+      }
     })
   }
 
-  group(name: string): Promise<Group> { return this.call('GET', groupPath(name)) }
+  group(name: string): Promise<Group> {
+    return this.call('GET', groupPath(name))
+  }
 
-  async devices(): Promise<Device[]> { return (await this.call<{ sessions: Device[] }>('GET', '/v1/sessions')).sessions }
+  async devices(): Promise<Device[]> {
+    return (await this.call<{ sessions: Device[] }>('GET', '/v1/sessions')).sessions
+  }
 
-  blockedUsers(): Promise<string[]> { return this.#get('/v1/blocks', ({ blocks }: { blocks: { userId: string }[] }) => blocks.map(({ userId }) => boundId(userId))) }
+  blockedUsers(): Promise<string[]> {
+    return this.#get('/v1/blocks', ({ blocks }: { blocks: { userId: string }[] }) =>
+      blocks.map(({ userId }) => boundId(userId)),
+    )
+  }
 
   sendPartial({ kind, name }: Peer, messageId: string, messageText: string): Promise<unknown> {
-    return this.call('POST', '/v1/messages/partial', { [kind === 'group' ? 'groupId' : 'receiverId']: name, messageId, messageText })
+    return this.call('POST', '/v1/messages/partial', {
+      [kind === 'group' ? 'groupId' : 'receiverId']: name,
+      messageId,
+      messageText,
+    })
   }
 
   /** Executes a key request. Failures are returned as responses, not thrown. */
@@ -245,10 +391,19 @@ export class RestClient {
       if (request.kind === 'groupInfo') return await this.#fetchGroupInfo(request.id)
       if (request.kind === 'roster') return await this.#fetchRoster(request, me)
       const body = request.package.slice()
-      await this.#withAuth((authorization) => this.#fetch('/v1/sessions/current/key-package', { method: 'PUT', headers: { authorization }, body }))
+      await this.#withAuth((authorization) =>
+        this.#fetch('/v1/sessions/current/key-package', {
+          method: 'PUT',
+          headers: { authorization },
+          body,
+        }),
+      )
       return { kind: 'published' }
     } catch (error) {
-      const isPermanent = error instanceof SynodError && !error.problem.retryable && error.problem.code !== 'unauthenticated'
+      const isPermanent =
+        error instanceof SynodError &&
+        !error.problem.retryable &&
+        error.problem.code !== 'unauthenticated'
       return { kind: isPermanent ? 'refused' : 'unavailable' }
     }
   }
@@ -262,38 +417,72 @@ export class RestClient {
     if (group?.kind === 'channel') throw notInChannel('end-to-end encryption')
     const members = group?.members ?? [{ userId: peer.name, role: 'member' }]
     const own = members.find((item) => item.userId === me)
-    if (own?.role === 'member') throw new SynodError(localProblem('not_allowed', 'Only an owner or an admin can enable encryption.'))
-    const response = await this.#fetchRoster({ kind: 'roster', id, peer, of: members.map((item) => item.userId).filter((user) => user !== me) }, me)
-    if (response.kind === 'roster' && response.packages.length === 0) throw new SynodError(localProblem('no_reader', 'No other member has a device that supports encryption.'))
+    if (own?.role === 'member')
+      throw new SynodError(
+        localProblem('not_allowed', 'Only an owner or an admin can enable encryption.'),
+      )
+    const response = await this.#fetchRoster(
+      {
+        kind: 'roster',
+        id,
+        peer,
+        of: members.map((item) => item.userId).filter((user) => user !== me),
+      },
+      me,
+    )
+    if (response.kind === 'roster' && response.packages.length === 0)
+      throw new SynodError(
+        localProblem('no_reader', 'No other member has a device that supports encryption.'),
+      )
   }
 
   async #fetchGroupInfo(id: string): Promise<KeyResponse> {
     try {
-      const { epoch, groupInfo } = await this.call<{ epoch: number; groupInfo: string }>('GET', `/v1/conversations/${id}/encryption`)
+      const { epoch, groupInfo } = await this.call<{ epoch: number; groupInfo: string }>(
+        'GET',
+        `/v1/conversations/${id}/encryption`,
+      )
       return { kind: 'encrypted', epoch, groupInfo: decodeBase64(groupInfo) }
     } catch (error) {
       // Not encrypted, not created yet, or the cluster does not support encryption.
-      if (error instanceof SynodError && NOT_ENCRYPTED_CODES.has(error.problem.code)) return { kind: 'notEncrypted' }
+      if (error instanceof SynodError && NOT_ENCRYPTED_CODES.has(error.problem.code))
+        return { kind: 'notEncrypted' }
       throw error
     }
   }
 
-  async #fetchRoster({ peer, of }: Extract<KeyRequest, { kind: 'roster' }>, me: string): Promise<KeyResponse> {
-    const members = peer.kind === 'direct' ? [...new Set([me, peer.name])] : (await this.group(peer.name)).members.map((item) => item.userId)
-    const packages = await Promise.all(members.filter((user) => !of || of.includes(user)).map((user) => this.keyPackages(user)))
+  async #fetchRoster(
+    { peer, of }: Extract<KeyRequest, { kind: 'roster' }>,
+    me: string,
+  ): Promise<KeyResponse> {
+    const members =
+      peer.kind === 'direct'
+        ? [...new Set([me, peer.name])]
+        : (await this.group(peer.name)).members.map((item) => item.userId)
+    const packages = await Promise.all(
+      members.filter((user) => !of || of.includes(user)).map((user) => this.keyPackages(user)),
+    )
     return { kind: 'roster', members, packages: packages.flat() }
   }
 
   async keyPackages(user: string): Promise<PublishedPackage[]> {
     const path = `/v1/users/${encodeURIComponent(user)}/key-packages`
-    const { keyPackages } = await this.call<{ keyPackages: { deviceId: string; keyPackage: string }[] }>('GET', path)
-    return keyPackages.map((item) => ({ user, device: item.deviceId, bytes: decodeBase64(item.keyPackage) }))
+    const { keyPackages } = await this.call<{
+      keyPackages: { deviceId: string; keyPackage: string }[]
+    }>('GET', path)
+    return keyPackages.map((item) => ({
+      user,
+      device: item.deviceId,
+      bytes: decodeBase64(item.keyPackage),
+    }))
   }
 
   /** Returns a node's WebTransport info; undefined if it offers none. */
   async webTransport(at: string): Promise<WebTransportInfo | undefined> {
     try {
-      return await readJson<WebTransportInfo>(await this.#fetch('/v1/web-transport', { baseUrl: at }))
+      return await readJson<WebTransportInfo>(
+        await this.#fetch('/v1/web-transport', { baseUrl: at }),
+      )
     } catch {
       return undefined
     }
@@ -301,30 +490,46 @@ export class RestClient {
 
   /** Returns the body of a small resource. */
   async download(path: string): Promise<Blob> {
-    return (await this.#withAuth((authorization) => this.#fetch(path, { headers: { authorization } }))).blob()
+    return (
+      await this.#withAuth((authorization) => this.#fetch(path, { headers: { authorization } }))
+    ).blob()
   }
 
   /** Returns an asset's bytes from `from` up to `to` or its end, and its whole size. */
-  async downloadRange(asset: string, from: number, to: number, signal?: AbortSignal): Promise<{ bytes: Blob; size: number }> {
+  async downloadRange(
+    asset: string,
+    from: number,
+    to: number,
+    signal?: AbortSignal,
+  ): Promise<{ bytes: Blob; size: number }> {
     const response = await this.#withAuth((authorization) => {
       const headers = { authorization, range: `bytes=${from}-${to - 1}` }
-      return this.#fetch(`/v1.0/asset/${asset}`, { headers, signal, cache: 'no-store', timeoutMs: CHUNK_TIMEOUT_MS })
+      return this.#fetch(`/v1.0/asset/${asset}`, {
+        headers,
+        signal,
+        cache: 'no-store',
+        timeoutMs: CHUNK_TIMEOUT_MS,
+      })
     }).catch((error: unknown) => {
       // No range of an empty file exists.
-      if (from === 0 && error instanceof SynodError && error.code === 'range_not_satisfiable') return new Response()
+      if (from === 0 && error instanceof SynodError && error.code === 'range_not_satisfiable')
+        return new Response()
       throw error
     })
     const bytes = await response.blob()
     if (response.status !== 206) return { bytes: bytes.slice(from, to), size: bytes.size }
     const size = Number(response.headers.get('content-range')?.split('/')[1])
-    if (bytes.size !== Math.min(to, size) - from) throw unreachable(new Error('the response does not have the requested range'))
+    if (bytes.size !== Math.min(to, size) - from)
+      throw unreachable(new Error('the response does not have the requested range'))
     return { bytes, size }
   }
 
   /** Returns the size in bytes of the largest asset; while the cluster is unreachable, the last known one. */
   async uploadLimit(): Promise<number | undefined> {
     if (Date.now() - (this.#uploadLimit?.at ?? 0) > UPLOAD_LIMIT_TTL_MS) {
-      const response = await this.#fetch('/v1/uploads', { method: 'OPTIONS' }).catch(() => undefined)
+      const response = await this.#fetch('/v1/uploads', { method: 'OPTIONS' }).catch(
+        () => undefined,
+      )
       const bytes = Number(response?.headers.get('tus-max-size'))
       if (bytes > 0) this.#uploadLimit = { bytes, at: Date.now() }
     }
@@ -332,13 +537,20 @@ export class RestClient {
   }
 
   /** Uploads a file in chunks (tus 1.0), resuming an earlier attempt. Returns the asset's URI. */
-  async upload(blob: ByteSource, { name, type }: { name: string; type: string }, options: UploadOptions): Promise<string> {
+  async upload(
+    blob: ByteSource,
+    { name, type }: { name: string; type: string },
+    options: UploadOptions,
+  ): Promise<string> {
     const { resumeFrom, onCreated, onProgress, signal } = options
     let at = resumeFrom ?? ''
     let received = resumeFrom ? await this.#uploadOffset(resumeFrom, blob.size, signal) : undefined
     if (received === undefined) {
       const filename = btoa(String.fromCharCode(...new TextEncoder().encode(name)))
-      const extraHeaders = { 'upload-length': String(blob.size), 'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')},filename ${filename}` }
+      const extraHeaders = {
+        'upload-length': String(blob.size),
+        'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')},filename ${filename}`,
+      }
       const response = await this.#uploadChunk('POST', '/v1/uploads', blob, 0, extraHeaders, signal)
       at = new URL(response.headers.get('location') ?? '', this.baseUrl).pathname
       await onCreated(at)
@@ -346,7 +558,14 @@ export class RestClient {
     }
     while (received < blob.size) {
       onProgress(received / blob.size)
-      await this.#uploadChunk('PATCH', at, blob, received, { 'upload-offset': String(received) }, signal)
+      await this.#uploadChunk(
+        'PATCH',
+        at,
+        blob,
+        received,
+        { 'upload-offset': String(received) },
+        signal,
+      )
       received += CHUNK_BYTES
     }
     return `/v1.0/asset/${at.slice(at.lastIndexOf('-') + 1)}`
@@ -354,16 +573,32 @@ export class RestClient {
 
   /** Deletes a partial upload. */
   cancelUpload(upload: string): Promise<unknown> {
-    return this.#withAuth((authorization) => this.#fetch(upload, { method: 'DELETE', headers: { ...TUS_HEADERS, authorization } }))
+    return this.#withAuth((authorization) =>
+      this.#fetch(upload, { method: 'DELETE', headers: { ...TUS_HEADERS, authorization } }),
+    )
   }
 
-  async #uploadChunk(method: string, path: string, blob: ByteSource, from: number, extraHeaders: Record<string, string>, signal?: AbortSignal) {
+  async #uploadChunk(
+    method: string,
+    path: string,
+    blob: ByteSource,
+    from: number,
+    extraHeaders: Record<string, string>,
+    signal?: AbortSignal,
+  ) {
     const body = await blob.slice(from, from + CHUNK_BYTES)
     return this.#withAuth((authorization) => {
-      const headers = { ...TUS_HEADERS, ...extraHeaders, authorization, 'content-type': 'application/offset+octet-stream' }
+      const headers = {
+        ...TUS_HEADERS,
+        ...extraHeaders,
+        authorization,
+        'content-type': 'application/offset+octet-stream',
+      }
       // The POST cannot be resumed, because only its response has the upload's URL, so it gets time to finish.
-      const timeoutMs = CHUNK_TIMEOUT_MS + (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0)
-        + (from + body.size === blob.size ? blob.size / REPLICATED_BYTES_PER_MS_MIN : 0)
+      const timeoutMs =
+        CHUNK_TIMEOUT_MS +
+        (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0) +
+        (from + body.size === blob.size ? blob.size / REPLICATED_BYTES_PER_MS_MIN : 0)
       return this.#fetch(path, { method, headers, body, timeoutMs, signal })
     })
   }
@@ -372,12 +607,21 @@ export class RestClient {
    * Returns the bytes received so far; undefined if the upload is gone or its node stays
    * unreachable.
    */
-  async #uploadOffset(upload: string, size: number, signal?: AbortSignal): Promise<number | undefined> {
+  async #uploadOffset(
+    upload: string,
+    size: number,
+    signal?: AbortSignal,
+  ): Promise<number | undefined> {
     // If all bytes have arrived, this request completes the upload.
     const timeoutMs = REQUEST_TIMEOUT_MS + size / REPLICATED_BYTES_PER_MS_MIN
     for (let attempt = 0; attempt < OFFSET_ATTEMPTS_MAX; attempt += 1) {
       const authorization = `Bearer ${await this.#accessToken()}`
-      const response = await this.#fetchRaw(upload, { method: 'HEAD', headers: { ...TUS_HEADERS, authorization }, timeoutMs, signal })
+      const response = await this.#fetchRaw(upload, {
+        method: 'HEAD',
+        headers: { ...TUS_HEADERS, authorization },
+        timeoutMs,
+        signal,
+      })
       if (response.ok) return boundCount(Number(response.headers.get('upload-offset')))
       if (response.status < 500) return undefined
       await new Promise((resolve) => setTimeout(resolve, OFFSET_RETRY_DELAY_MS))
@@ -410,12 +654,22 @@ export class RestClient {
 
   /** Makes an authenticated GET request, whose response is invalid if `convert` throws. */
   async #get<Body, Result>(path: string, convert: (body: Body) => Result): Promise<Result> {
-    return readJson(await this.#withAuth((authorization) => this.#sendJson('GET', path, authorization)), convert)
+    return readJson(
+      await this.#withAuth((authorization) => this.#sendJson('GET', path, authorization)),
+      convert,
+    )
   }
 
   /** Sends bytes in an authenticated PUT request. */
   async putBlob(path: string, body: Blob): Promise<void> {
-    await this.#withAuth((authorization) => this.#fetch(path, { method: 'PUT', headers: { authorization }, body, timeoutMs: CHUNK_TIMEOUT_MS }))
+    await this.#withAuth((authorization) =>
+      this.#fetch(path, {
+        method: 'PUT',
+        headers: { authorization },
+        body,
+        timeoutMs: CHUNK_TIMEOUT_MS,
+      }),
+    )
   }
 
   async #send<T>(method: string, path: string, authorization: string, body?: object): Promise<T> {
@@ -423,10 +677,21 @@ export class RestClient {
     return (response.status === 204 ? undefined : await readJson(response)) as T
   }
 
-  #sendJson(method: string, path: string, authorization: string, body?: object, at = this.baseUrl): Promise<Response> {
+  #sendJson(
+    method: string,
+    path: string,
+    authorization: string,
+    body?: object,
+    at = this.baseUrl,
+  ): Promise<Response> {
     const headers: Record<string, string> = body ? { 'content-type': 'application/json' } : {}
     if (authorization) headers.authorization = authorization
-    return this.#fetch(path, { baseUrl: at, method, headers, ...(body ? { body: toJson('body', body) } : {}) })
+    return this.#fetch(path, {
+      baseUrl: at,
+      method,
+      headers,
+      ...(body ? { body: toJson('body', body) } : {}),
+    })
   }
 
   async #fetch(path: string, init: RequestOptions): Promise<Response> {
@@ -436,9 +701,15 @@ export class RestClient {
   }
 
   /** Returns the response whatever its status. */
-  async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, timeoutMs, ...init }: RequestOptions): Promise<Response> {
+  async #fetchRaw(
+    path: string,
+    { baseUrl: at = this.baseUrl, timeoutMs, ...init }: RequestOptions,
+  ): Promise<Response> {
     if (this.#closed.signal.aborted) throw new SynodError(CLOSED)
-    return fetchResponse(this.options.network, at + path, init, { timeoutMs, bytesMax: RESPONSE_BYTES_MAX })
+    return fetchResponse(this.options.network, at + path, init, {
+      timeoutMs,
+      bytesMax: RESPONSE_BYTES_MAX,
+    })
   }
 }
 
@@ -455,43 +726,127 @@ function renewalTime(expiresAt: number, response: Response): number {
 /** Reads the claims of a JWT without verifying it; undefined for anything else. */
 function readClaims(token: string): { sub?: string; exp?: number } | undefined {
   try {
-    return JSON.parse(atob(token.split('.')[1]!.replaceAll('-', '+').replaceAll('_', '/'))) as object
+    return JSON.parse(
+      atob(token.split('.')[1]!.replaceAll('-', '+').replaceAll('_', '/')),
+    ) as object
   } catch {
     return undefined
   }
 }
 
-function decodeBase64(base64: string): Uint8Array { return Uint8Array.from(atob(base64), (letter) => letter.charCodeAt(0)) }
+function decodeBase64(base64: string): Uint8Array {
+  return Uint8Array.from(atob(base64), (letter) => letter.charCodeAt(0))
+}
 
-export function groupPath(name: string): string { return `/v1/groups/${pathSegment('groupId', name)}` }
+export function groupPath(name: string): string {
+  return `/v1/groups/${pathSegment('groupId', name)}`
+}
 
 interface JsonMessage {
-  conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
-  serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; threadId?: string; replyCount?: number; edited?: boolean; deleted?: boolean
-  custom?: CustomData; system?: boolean; mentions?: string[]; attachments?: { uri: string; name: string; type: string; size: number }[]
-  reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object; silent?: boolean }
+  conversationId: string
+  sequence: number
+  senderId: string
+  receiverId?: string
+  groupId?: string
+  messageId: string
+  serverTimestamp: string
+  messageText: string
+  attachmentURI: string[]
+  replyTo?: string
+  threadId?: string
+  replyCount?: number
+  edited?: boolean
+  deleted?: boolean
+  custom?: CustomData
+  system?: boolean
+  mentions?: string[]
+  attachments?: { uri: string; name: string; type: string; size: number }[]
+  reactions?: { userId: string; reaction: string }[]
+  delivered: boolean
+  read: boolean
+  sealed?: { epoch: number; handshake?: object; silent?: boolean }
 }
 interface JsonConversation {
   retention?: { days?: number; seconds?: number } | null
-  conversationId: string; kind: Conversation['kind']; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
-  encrypted?: boolean; lastSequence: number; lastChange: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
-  unreadable?: SeqRange[]; unreadCapped?: boolean; pinned?: boolean; archived?: boolean
+  conversationId: string
+  kind: Conversation['kind']
+  userId?: string
+  groupId?: string
+  name?: string
+  memberCount?: number
+  custom?: CustomData
+  muted?: boolean
+  encrypted?: boolean
+  lastSequence: number
+  lastChange: number
+  lastActivity: string
+  lastMessage: JsonMessage | null
+  unread: number
+  read: number
+  expiredUpTo: number
+  unreadable?: SeqRange[]
+  unreadCapped?: boolean
+  pinned?: boolean
+  archived?: boolean
 }
-interface MessagePage { messages: { payload: JsonMessage[] }[] }
-interface ListPage { conversations: JsonConversation[]; unavailable?: unknown[]; next_after: string | null }
+interface MessagePage {
+  messages: { payload: JsonMessage[] }[]
+}
+interface ListPage {
+  conversations: JsonConversation[]
+  unavailable?: unknown[]
+  next_after: string | null
+}
 
 function toMessage(from: JsonMessage, me: string): Message {
-  return withOwnPeer(boundMessage({
-    conversation: from.conversationId, seq: from.sequence, sender: from.senderId,
-    peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
-    messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
-    attachments: from.attachments ? toAttachments(from.attachments) : undefined, custom: from.custom, system: from.system, mentions: sanitizeMentions(from.mentions),
-    thread: Number(from.threadId?.split('-')[1]) || undefined, replyCount: from.replyCount,
-    replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
-    reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
-    ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),
-    ...(from.sealed && { text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], silent: from.sealed.silent }),
-  }), me)
+  return withOwnPeer(
+    boundMessage({
+      conversation: from.conversationId,
+      seq: from.sequence,
+      sender: from.senderId,
+      peer: from.groupId
+        ? { kind: 'group', name: from.groupId }
+        : { kind: 'direct', name: from.receiverId ?? '' },
+      messageId: from.messageId,
+      at: Date.parse(from.serverTimestamp),
+      text: from.messageText,
+      uris: from.attachmentURI,
+      attachments: from.attachments ? toAttachments(from.attachments) : undefined,
+      custom: from.custom,
+      system: from.system,
+      mentions: sanitizeMentions(from.mentions),
+      thread: Number(from.threadId?.split('-')[1]) || undefined,
+      replyCount: from.replyCount,
+      replyTo: Number(from.replyTo?.split('-')[1] ?? 0),
+      edits: from.edited ? 1 : 0,
+      deleted: from.deleted ?? false,
+      reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({
+        user: userId,
+        text: reaction,
+      })),
+      chain: '',
+      ...(from.sealed
+        ? {
+            encryption: !from.sealed.handshake
+              ? ('before' as const)
+              : Number(from.sealed.epoch) === 0
+                ? ('beginning' as const)
+                : ('keys' as const),
+          }
+        : {}),
+      ...(from.sealed && {
+        text: '',
+        custom: undefined,
+        system: undefined,
+        uris: [],
+        attachments: undefined,
+        mentions: undefined,
+        reactions: [],
+        silent: from.sealed.silent,
+      }),
+    }),
+    me,
+  )
 }
 
 function toMessages({ messages }: MessagePage, me: string): Message[] {
@@ -501,14 +856,34 @@ function toMessages({ messages }: MessagePage, me: string): Message[] {
 function toConversation(entry: JsonConversation, me: string): Conversation {
   const lastMessage = entry.lastMessage
   const own = lastMessage?.senderId === me ? lastMessage : undefined
-  const row = newConversation(checkConversationId(entry.conversationId), { kind: entry.kind === 'direct' ? 'direct' : 'group', name: boundId(entry.userId ?? entry.groupId) })
+  const row = newConversation(checkConversationId(entry.conversationId), {
+    kind: entry.kind === 'direct' ? 'direct' : 'group',
+    name: boundId(entry.userId ?? entry.groupId),
+  })
   return {
-    ...row, kind: entry.kind, changes: boundCount(entry.lastChange), title: entry.name || row.peer.name, memberCount: boundCount(entry.memberCount ?? 2),
-    custom: entry.custom, muted: entry.muted, last: boundCount(entry.lastSequence),
-    retention: boundCount(entry.retention?.days ? entry.retention.days * 86_400 : entry.retention?.seconds) || undefined,
-    at: boundTime(Date.parse(entry.lastActivity)), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}),
-    read: boundCount(entry.read), unread: boundCount(entry.unread), first: boundCount(entry.expiredUpTo) + 1,
-    deliveredToAll: own?.delivered ? boundCount(own.sequence) : 0, readByAll: own?.read ? boundCount(own.sequence) : 0, encrypted: entry.encrypted ?? false,
-    unreadable: entry.unreadable ? boundRanges(entry.unreadable) : undefined, unreadCapped: entry.unreadCapped, pinned: entry.pinned, archived: entry.archived,
+    ...row,
+    kind: entry.kind,
+    changes: boundCount(entry.lastChange),
+    title: entry.name || row.peer.name,
+    memberCount: boundCount(entry.memberCount ?? 2),
+    custom: entry.custom,
+    muted: entry.muted,
+    last: boundCount(entry.lastSequence),
+    retention:
+      boundCount(
+        entry.retention?.days ? entry.retention.days * 86_400 : entry.retention?.seconds,
+      ) || undefined,
+    at: boundTime(Date.parse(entry.lastActivity)),
+    ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}),
+    read: boundCount(entry.read),
+    unread: boundCount(entry.unread),
+    first: boundCount(entry.expiredUpTo) + 1,
+    deliveredToAll: own?.delivered ? boundCount(own.sequence) : 0,
+    readByAll: own?.read ? boundCount(own.sequence) : 0,
+    encrypted: entry.encrypted ?? false,
+    unreadable: entry.unreadable ? boundRanges(entry.unreadable) : undefined,
+    unreadCapped: entry.unreadCapped,
+    pinned: entry.pinned,
+    archived: entry.archived,
   }
 }

@@ -5,19 +5,28 @@ import { localProblem, SynodError } from './errors.js'
 /** Throws `crypto_unavailable` unless the runtime has WebCrypto. Nothing secret is ever made without it. */
 export function requireWebCrypto(): void {
   if (typeof crypto !== 'undefined' && crypto.subtle) return
-  throw new SynodError(localProblem('crypto_unavailable', 'End-to-end encryption needs WebCrypto (`crypto.subtle`), which this runtime lacks.'))
+  throw new SynodError(
+    localProblem(
+      'crypto_unavailable',
+      'End-to-end encryption needs WebCrypto (`crypto.subtle`), which this runtime lacks.',
+    ),
+  )
 }
 
 /** Returns bytes for an id that must be unique, but may be guessed. Never use them for a key, a nonce or a token. */
 export function nonSecretRandomBytes(length: number): Uint8Array {
-  if (typeof crypto !== 'undefined' && crypto.getRandomValues) return crypto.getRandomValues(new Uint8Array(length))
+  if (typeof crypto !== 'undefined' && crypto.getRandomValues)
+    return crypto.getRandomValues(new Uint8Array(length))
   return Uint8Array.from({ length }, () => Math.floor(Math.random() * 256))
 }
 
 /** `AbortSignal.throwIfAborted`, also for signals that have neither that method nor a reason. */
 export function throwIfAborted(signal: AbortSignal | null | undefined): void {
-  if (signal?.aborted) throw signal.reason ?? Object.assign(new Error('The call was aborted.'), { name: 'AbortError' })
+  if (signal?.aborted)
+    throw signal.reason ?? Object.assign(new Error('The call was aborted.'), { name: 'AbortError' })
 }
 
 /** Returns milliseconds for measuring a duration, from the wall clock where there is no monotonic one. */
-export function monotonicNow(): number { return globalThis.performance?.now() ?? Date.now() }
+export function monotonicNow(): number {
+  return globalThis.performance?.now() ?? Date.now()
+}

@@ -15,18 +15,32 @@ const RESULTS_MAX = 50
 const QUERY_CHARS_MAX = 256
 
 export async function search(
-  store: Store, rest: Pick<RestClient, 'search'>, me: string, query: string, { deviceOnly, signal }: SearchOptions,
+  store: Store,
+  rest: Pick<RestClient, 'search'>,
+  me: string,
+  query: string,
+  { deviceOnly, signal }: SearchOptions,
 ): Promise<SearchResult> {
-  const matches = typeof query === 'string' && [...query].length <= QUERY_CHARS_MAX ? parseQuery(query) : undefined
-  if (!matches) throw invalid('query', `must contain a word, and have at most ${QUERY_CHARS_MAX} characters`)
+  const matches =
+    typeof query === 'string' && [...query].length <= QUERY_CHARS_MAX
+      ? parseQuery(query)
+      : undefined
+  if (!matches)
+    throw invalid('query', `must contain a word, and have at most ${QUERY_CHARS_MAX} characters`)
   let found: Message[] = []
-  const keep = (more: Message[]) => { found = [...found, ...more].sort((a, b) => b.at - a.at || b.seq - a.seq).slice(0, RESULTS_MAX) }
+  const keep = (more: Message[]) => {
+    found = [...found, ...more].sort((a, b) => b.at - a.at || b.seq - a.seq).slice(0, RESULTS_MAX)
+  }
   const scan = async (conversations: Conversation[]) => {
     for (const { id } of conversations) {
       for (let before = Infinity; ;) {
         throwIfAborted(signal)
         const chunk = await store.messageChunk(id, before)
-        keep(chunk.filter((message) => isReadable(message) && !isControl(message) && matches(message.text)))
+        keep(
+          chunk.filter(
+            (message) => isReadable(message) && !isControl(message) && matches(message.text),
+          ),
+        )
         const oldest = chunk.at(-1)
         if (!oldest || oldest.at < (found[RESULTS_MAX - 1]?.at ?? -Infinity)) break
         before = oldest.seq
@@ -43,14 +57,18 @@ export async function search(
     await scan(rows)
     return { messages: found, server: 'complete' }
   }
-  const request = deviceOnly ? undefined : rest.search(query, me).catch((error: unknown) => {
-    if (error instanceof SynodError) return error
-    throw error
-  })
+  const request = deviceOnly
+    ? undefined
+    : rest.search(query, me).catch((error: unknown) => {
+        if (error instanceof SynodError) return error
+        throw error
+      })
   const [response] = await Promise.all([request, scan(rows.filter(isEncrypted))])
   if (!response || response instanceof SynodError) {
     await scan(plain)
-    return response ? { messages: found, server: 'unavailable', error: response } : { messages: found, server: 'skipped' }
+    return response
+      ? { messages: found, server: 'unavailable', error: response }
+      : { messages: found, server: 'skipped' }
   }
   const unavailable = new Set(response.unavailable)
   await scan(plain.filter(({ id }) => unavailable.has(id)))

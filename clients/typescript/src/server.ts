@@ -7,7 +7,15 @@ import { BYTES_TYPE, encodeBody, toBlob, type RawBody } from './backend/body.js'
 import { atLine, importParts, type ImportLine, type ImportSource } from './backend/import.js'
 import { CLOSED, invalid, localProblem, SynodError } from './errors.js'
 import type { components, paths } from './generated/openapi.js'
-import { fetchResponse, memberBatches, parseOrigin, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable } from './http.js'
+import {
+  fetchResponse,
+  memberBatches,
+  parseOrigin,
+  pathSegment,
+  readError,
+  REQUEST_TIMEOUT_MS,
+  unreachable,
+} from './http.js'
 import { checkName, generateId } from './ids.js'
 import type { Network } from './network.js'
 import { assetId } from './records.js'
@@ -20,23 +28,50 @@ export type Schemas = components['schemas']
 type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
 type Operation<Path extends keyof paths, M extends Method> = NonNullable<paths[Path][M]>
 /** The paths that have this method. */
-type PathWith<M extends Method> = { [Path in keyof paths]: [Operation<Path, M>] extends [never] ? never : Path }[keyof paths]
+type PathWith<M extends Method> = {
+  [Path in keyof paths]: [Operation<Path, M>] extends [never] ? never : Path
+}[keyof paths]
 /** `Other` stands for content that is not JSON. */
-type Content<Part, Other> = Part extends { content: { 'application/json': infer Value } } ? Value : Part extends { content: object } ? Other : void
-type Parameter<Op, Kind extends string> = Op extends { parameters: infer All } ? (Kind extends keyof All ? NonNullable<All[Kind]> : never) : never
+type Content<Part, Other> = Part extends { content: { 'application/json': infer Value } }
+  ? Value
+  : Part extends { content: object }
+    ? Other
+    : void
+type Parameter<Op, Kind extends string> = Op extends { parameters: infer All }
+  ? Kind extends keyof All
+    ? NonNullable<All[Kind]>
+    : never
+  : never
 
 /** The body of a route's request: its JSON, or else a `RawBody`. */
-export type Body<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { requestBody?: infer Part } ? Content<NonNullable<Part>, RawBody> : never
+export type Body<Path extends keyof paths, M extends Method> =
+  Operation<Path, M> extends { requestBody?: infer Part }
+    ? Content<NonNullable<Part>, RawBody>
+    : never
 /** The query parameters of a route. */
-export type Query<Path extends keyof paths, M extends Method> = Parameter<Operation<Path, M>, 'query'>
+export type Query<Path extends keyof paths, M extends Method> = Parameter<
+  Operation<Path, M>,
+  'query'
+>
 /** The body of a route's successful response: its JSON, or else a `Blob`. */
-export type Result<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { responses: infer All } ? Content<All[keyof All & (200 | 201 | 202 | 204)], Blob> : never
+export type Result<Path extends keyof paths, M extends Method> =
+  Operation<Path, M> extends { responses: infer All }
+    ? Content<All[keyof All & (200 | 201 | 202 | 204)], Blob>
+    : never
 
-type BlobPath = { [Path in PathWith<'get'>]: Result<Path, 'get'> extends Blob ? Path : never }[PathWith<'get'>]
+type BlobPath = {
+  [Path in PathWith<'get'>]: Result<Path, 'get'> extends Blob ? Path : never
+}[PathWith<'get'>]
 /** The routes whose GET returns a `Blob`. The response's media type cannot tell, because a file may be JSON. */
 const BLOB_PATHS: Record<BlobPath, true> = {
-  '/asset/{id}': true, '/v1.0/asset/{id}': true, '/v1/asset-links/{link}': true, '/v1/users/{user}/avatar': true,
-  '/v1/admin/reports/{id}/files/{asset}': true, '/v1/admin/users/{user}/export': true, '/docs': true, '/v1/cluster/metrics': true,
+  '/asset/{id}': true,
+  '/v1.0/asset/{id}': true,
+  '/v1/asset-links/{link}': true,
+  '/v1/users/{user}/avatar': true,
+  '/v1/admin/reports/{id}/files/{asset}': true,
+  '/v1/admin/users/{user}/export': true,
+  '/docs': true,
+  '/v1/cluster/metrics': true,
 }
 
 export interface RequestOptions<Path extends keyof paths, M extends Method> {
@@ -51,14 +86,20 @@ export interface RequestOptions<Path extends keyof paths, M extends Method> {
   signal?: AbortSignal | undefined
 }
 
-type MessageEventType = 'message.created' | 'message.updated' | 'message.deleted' | 'reaction.changed'
+type MessageEventType =
+  'message.created' | 'message.updated' | 'message.deleted' | 'reaction.changed'
 /** Of a message that has expired or whose group was deleted, only the required fields remain. */
-type EventMessage = Pick<Schemas['Message'], 'conversationId' | 'sequence' | 'canonicalId' | 'messageText'> & Partial<Schemas['Message']> & { userId?: string }
+type EventMessage = Pick<
+  Schemas['Message'],
+  'conversationId' | 'sequence' | 'canonicalId' | 'messageText'
+> &
+  Partial<Schemas['Message']> & { userId?: string }
 /** An event of the feed or of a webhook. Checking `type` narrows `data`. */
-export type FeedEvent = Omit<Schemas['Event'], 'type' | 'data'> & (
-  | { type: MessageEventType; data: EventMessage }
-  | { type: Exclude<Schemas['EventType'], MessageEventType>; data: Schemas['Event']['data'] }
-)
+export type FeedEvent = Omit<Schemas['Event'], 'type' | 'data'> &
+  (
+    | { type: MessageEventType; data: EventMessage }
+    | { type: Exclude<Schemas['EventType'], MessageEventType>; data: Schemas['Event']['data'] }
+  )
 
 /** `messageId` defaults to a random id. Pass your own to make a repeated call safe too. */
 export type NewMessage = Omit<Body<'/v1/messages', 'post'>, 'messageId'> & { messageId?: string }
@@ -67,7 +108,11 @@ export type NewMessage = Omit<Body<'/v1/messages', 'post'>, 'messageId'> & { mes
 export type MessageEdit = Omit<Body<'/v1/messages/{id}', 'patch'>, 'changeId'>
 
 /** `name` and `type` default to those of a `File`. */
-export interface UploadOptions { name?: string; type?: string; signal?: AbortSignal }
+export interface UploadOptions {
+  name?: string
+  type?: string
+  signal?: AbortSignal
+}
 
 export interface ImportOptions {
   /** Gets the number of lines that are stored so far, after each part. */
@@ -108,7 +153,14 @@ const UPLOAD_BYTES_PER_MS_MIN = 100
 /** How long one part of an import is retried while the cluster is unavailable. */
 const IMPORT_RETRY_PERIOD_MS = 120_000
 
-interface Call { path?: object; query?: object; body?: unknown; headers?: Record<string, string>; idempotent?: boolean; signal?: AbortSignal | undefined }
+interface Call {
+  path?: object
+  query?: object
+  body?: unknown
+  headers?: Record<string, string>
+  idempotent?: boolean
+  signal?: AbortSignal | undefined
+}
 
 /** Sends requests to one node until it fails, then to the next. */
 class Transport {
@@ -120,7 +172,8 @@ class Transport {
   constructor(private readonly options: ServerOptions) {
     this.#origins = [options.url].flat().map(parseOrigin)
     if (this.#origins.length === 0) throw invalid('url', 'must have at least one address')
-    if (typeof options.apiKey !== 'string' || !options.apiKey.trim()) throw invalid('apiKey', 'must be a key from `synod api-key create`')
+    if (typeof options.apiKey !== 'string' || !options.apiKey.trim())
+      throw invalid('apiKey', 'must be a key from `synod api-key create`')
     this.#network = createNetwork(options.ca)
   }
 
@@ -130,22 +183,43 @@ class Transport {
   }
 
   /** Returns the response unread if `isStream`, else its JSON or its bytes. */
-  async send(method: Method, template: string, call: Call, { user, isStream = false }: { user?: string | undefined; isStream?: boolean }): Promise<unknown> {
+  async send(
+    method: Method,
+    template: string,
+    call: Call,
+    { user, isStream = false }: { user?: string | undefined; isStream?: boolean },
+  ): Promise<unknown> {
     const { signal, idempotent = method !== 'post' && method !== 'patch' } = call
-    const path = template.replace(/\{(\w+)\}/g, (_, name: string) => pathSegment(name, (call.path as Record<string, unknown> | undefined)?.[name]))
-    const query = new URLSearchParams(Object.entries(call.query ?? {}).flatMap(([name, value]) => (value == null ? [] : [[name, String(value)]])))
+    const path = template.replace(/\{(\w+)\}/g, (_, name: string) =>
+      pathSegment(name, (call.path as Record<string, unknown> | undefined)?.[name]),
+    )
+    const query = new URLSearchParams(
+      Object.entries(call.query ?? {}).flatMap(([name, value]) =>
+        value == null ? [] : [[name, String(value)]],
+      ),
+    )
     const body = await encodeBody(call.body)
     const headers = {
-      ...(body && { 'content-type': body.type }), ...Object.fromEntries(new Headers(call.headers)),
-      authorization: `Bearer ${this.options.apiKey.trim()}`, ...(user && { 'synod-user': user }),
+      ...(body && { 'content-type': body.type }),
+      ...Object.fromEntries(new Headers(call.headers)),
+      authorization: `Bearer ${this.options.apiKey.trim()}`,
+      ...(user && { 'synod-user': user }),
     }
     const init = { method: method.toUpperCase(), headers, body: body?.content }
-    const timeoutMs = typeof init.body === 'object' ? UPLOAD_TIMEOUT_MS + init.body.size / UPLOAD_BYTES_PER_MS_MIN : REQUEST_TIMEOUT_MS + 1_000 * Number(query.get('wait'))
+    const timeoutMs =
+      typeof init.body === 'object'
+        ? UPLOAD_TIMEOUT_MS + init.body.size / UPLOAD_BYTES_PER_MS_MIN
+        : REQUEST_TIMEOUT_MS + 1_000 * Number(query.get('wait'))
     for (let attempt = 1; ; attempt += 1) {
       const node = this.#current
       try {
         this.#closed.signal.throwIfAborted()
-        const response = await fetchResponse(this.#network, `${this.#origins[node]}${path}${query.size > 0 ? `?${query}` : ''}`, { ...init, signal }, { timeoutMs, isStream })
+        const response = await fetchResponse(
+          this.#network,
+          `${this.#origins[node]}${path}${query.size > 0 ? `?${query}` : ''}`,
+          { ...init, signal },
+          { timeoutMs, isStream },
+        )
         if (!response.ok) throw await readError(response)
         if (isStream) return response
         if (method === 'get' && template in BLOB_PATHS) return await response.blob()
@@ -156,7 +230,12 @@ class Transport {
         if (!(error instanceof SynodError) || !error.retryable) throw error
         const { unknown, retryAfter } = error.problem
         if (error.code !== 'rate_limited') this.#current = (node + 1) % this.#origins.length
-        if ((unknown && !idempotent) || retryAfter > RETRY_AFTER_MS_MAX || attempt >= (this.options.maxAttempts ?? 8)) throw error
+        if (
+          (unknown && !idempotent) ||
+          retryAfter > RETRY_AFTER_MS_MAX ||
+          attempt >= (this.options.maxAttempts ?? 8)
+        )
+          throw error
         const backoff = Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** (attempt - 1))
         await this.sleep(Math.max(retryAfter, backoff * (0.5 + Math.random() / 2)), signal)
       }
@@ -190,11 +269,20 @@ function parseJson(text: string): unknown {
 /** Calls reject with a `SynodError`, after retrying where that is safe. */
 class Routes {
   /** @internal */
-  constructor(/** @internal */ protected readonly transport: Transport, /** @internal */ private readonly user?: string) {}
+  constructor(
+    /** @internal */ protected readonly transport: Transport,
+    /** @internal */ private readonly user?: string,
+  ) {}
 
   /** Calls any route of docs/openapi.json. A `RawBody` is sent unchanged, and any other body as JSON. */
-  request<M extends Method, Path extends PathWith<M>>(method: M, path: Path, options: RequestOptions<Path, M> = {}): Promise<Result<Path, M>> {
-    return this.transport.send(method, path, options as Call, { user: this.user }) as Promise<Result<Path, M>>
+  request<M extends Method, Path extends PathWith<M>>(
+    method: M,
+    path: Path,
+    options: RequestOptions<Path, M> = {},
+  ): Promise<Result<Path, M>> {
+    return this.transport.send(method, path, options as Call, { user: this.user }) as Promise<
+      Result<Path, M>
+    >
   }
 }
 
@@ -202,36 +290,60 @@ class Routes {
 class UserClient extends Routes {
   /** Sends a message to a `receiverId` or `groupId`. It is stored once for each `messageId`. */
   send(message: NewMessage): Promise<Result<'/v1/messages', 'post'>> {
-    return this.request('post', '/v1/messages', { body: { ...message, messageId: message.messageId ?? generateId() }, idempotent: true })
+    return this.request('post', '/v1/messages', {
+      body: { ...message, messageId: message.messageId ?? generateId() },
+      idempotent: true,
+    })
   }
 
   /** Shows the whole text so far to connected members, until `send` stores a message with this id. */
-  sendPartial(body: Body<'/v1/messages/partial', 'post'>): Promise<void> { return this.request('post', '/v1/messages/partial', { body, idempotent: true }) }
+  sendPartial(body: Body<'/v1/messages/partial', 'post'>): Promise<void> {
+    return this.request('post', '/v1/messages/partial', { body, idempotent: true })
+  }
 
   /** Replaces a message's text, or the fields that `edit` names. */
   edit(id: string, edit: string | MessageEdit): Promise<Schemas['AppliedChange']> {
     const fields = typeof edit === 'string' ? { messageText: edit } : edit
-    return this.request('patch', '/v1/messages/{id}', { path: { id }, body: { ...fields, changeId: generateId() }, idempotent: true })
+    return this.request('patch', '/v1/messages/{id}', {
+      path: { id },
+      body: { ...fields, changeId: generateId() },
+      idempotent: true,
+    })
   }
 
-  delete(id: string): Promise<Schemas['AppliedChange']> { return this.request('delete', '/v1/messages/{id}', { path: { id }, query: { changeId: generateId() } }) }
+  delete(id: string): Promise<Schemas['AppliedChange']> {
+    return this.request('delete', '/v1/messages/{id}', {
+      path: { id },
+      query: { changeId: generateId() },
+    })
+  }
 
   react(id: string, reaction: string): Promise<Schemas['AppliedChange']> {
-    return this.request('put', '/v1/messages/{id}/reaction', { path: { id }, body: { reaction, changeId: generateId() } })
+    return this.request('put', '/v1/messages/{id}/reaction', {
+      path: { id },
+      body: { reaction, changeId: generateId() },
+    })
   }
 
   /** Removes another user's reaction. Needs a group's owner or admin. */
-  removeReaction(id: string, user: string): Promise<void> { return this.request('delete', '/v1/messages/{id}/reactions/{user}', { path: { id, user } }) }
+  removeReaction(id: string, user: string): Promise<void> {
+    return this.request('delete', '/v1/messages/{id}/reactions/{user}', { path: { id, user } })
+  }
 
   /** Stores a file. Send the `uri` of the result in a message's `attachmentURI`. */
-  async upload(content: RawBody, { name = (content as File)?.name, type, signal }: UploadOptions = {}): Promise<Schemas['StoredAsset']> {
+  async upload(
+    content: RawBody,
+    { name = (content as File)?.name, type, signal }: UploadOptions = {},
+  ): Promise<Schemas['StoredAsset']> {
     const body = await toBlob(content)
     if (!body) throw invalid('content', 'must be bytes, a Blob, a stream or a string')
     const declared = type || body.type
     const headers = {
       // The cluster would take a form apart, instead of storing it.
       'content-type': !declared || /^\s*multipart\//i.test(declared) ? BYTES_TYPE : declared,
-      ...(name && { 'content-disposition': `attachment; filename*=UTF-8''${encodeURIComponent(name).replace(/['()*]/g, (char) => `%${char.charCodeAt(0).toString(16)}`)}` }),
+      ...(name && {
+        'content-disposition': `attachment; filename*=UTF-8''${encodeURIComponent(name).replace(/['()*]/g, (char) => `%${char.charCodeAt(0).toString(16)}`)}`,
+      }),
     }
     return this.request('post', '/asset', { body, headers, signal })
   }
@@ -242,40 +354,82 @@ class UserClient extends Routes {
   }
 
   /** Returns the number for an app's badge. Muted conversations are left out. */
-  unreadTotal(): Promise<Schemas['UnreadTotal']> { return this.request('get', '/v1/unread') }
+  unreadTotal(): Promise<Schemas['UnreadTotal']> {
+    return this.request('get', '/v1/unread')
+  }
 
-  pin(conversation: string): Promise<void> { return this.request('put', '/v1/conversations/{conversation}/pin', { path: { conversation } }) }
-  unpin(conversation: string): Promise<void> { return this.request('delete', '/v1/conversations/{conversation}/pin', { path: { conversation } }) }
-  archive(conversation: string): Promise<void> { return this.request('put', '/v1/conversations/{conversation}/archive', { path: { conversation } }) }
-  unarchive(conversation: string): Promise<void> { return this.request('delete', '/v1/conversations/{conversation}/archive', { path: { conversation } }) }
+  pin(conversation: string): Promise<void> {
+    return this.request('put', '/v1/conversations/{conversation}/pin', { path: { conversation } })
+  }
+  unpin(conversation: string): Promise<void> {
+    return this.request('delete', '/v1/conversations/{conversation}/pin', {
+      path: { conversation },
+    })
+  }
+  archive(conversation: string): Promise<void> {
+    return this.request('put', '/v1/conversations/{conversation}/archive', {
+      path: { conversation },
+    })
+  }
+  unarchive(conversation: string): Promise<void> {
+    return this.request('delete', '/v1/conversations/{conversation}/archive', {
+      path: { conversation },
+    })
+  }
 
   /** Returns a page of the thread that the message `id` starts. That message comes first, with `replyCount`. */
-  listThread(id: string, query?: Query<'/v1/messages/{id}/replies', 'get'>): Promise<Schemas['HistoryPage']> {
+  listThread(
+    id: string,
+    query?: Query<'/v1/messages/{id}/replies', 'get'>,
+  ): Promise<Schemas['HistoryPage']> {
     return this.request('get', '/v1/messages/{id}/replies', { path: { id }, query })
   }
 
   async markRead(conversation: string, sequence: number): Promise<void> {
-    await this.request('put', '/v1/conversations/{conversation}/read', { path: { conversation }, body: { sequence } })
+    await this.request('put', '/v1/conversations/{conversation}/read', {
+      path: { conversation },
+      body: { sequence },
+    })
   }
 
-  listConversations(query?: Query<'/v1/conversations', 'get'>): Promise<Schemas['ConversationPage']> { return this.request('get', '/v1/conversations', { query }) }
-
-  listMessages(conversation: string, query?: Query<'/v1/conversations/{conversation}/messages', 'get'>): Promise<Schemas['HistoryPage']> {
-    return this.request('get', '/v1/conversations/{conversation}/messages', { path: { conversation }, query })
+  listConversations(
+    query?: Query<'/v1/conversations', 'get'>,
+  ): Promise<Schemas['ConversationPage']> {
+    return this.request('get', '/v1/conversations', { query })
   }
 
-  createGroup(body: Body<'/v1/groups', 'post'>): Promise<Schemas['GroupIds']> { return this.request('post', '/v1/groups', { body }) }
+  listMessages(
+    conversation: string,
+    query?: Query<'/v1/conversations/{conversation}/messages', 'get'>,
+  ): Promise<Schemas['HistoryPage']> {
+    return this.request('get', '/v1/conversations/{conversation}/messages', {
+      path: { conversation },
+      query,
+    })
+  }
+
+  createGroup(body: Body<'/v1/groups', 'post'>): Promise<Schemas['GroupIds']> {
+    return this.request('post', '/v1/groups', { body })
+  }
 
   /** Creates a channel with up to 1,000 other members; `addMembers` adds more. Only its owners and admins post. */
-  createChannel(body: Omit<Body<'/v1/groups', 'post'>, 'kind'>): Promise<Schemas['GroupIds']> { return this.createGroup({ ...body, kind: 'channel' }) }
+  createChannel(body: Omit<Body<'/v1/groups', 'post'>, 'kind'>): Promise<Schemas['GroupIds']> {
+    return this.createGroup({ ...body, kind: 'channel' })
+  }
 
-  getGroup(group: string): Promise<Schemas['Group']> { return this.request('get', '/v1/groups/{group}', { path: { group } }) }
+  getGroup(group: string): Promise<Schemas['Group']> {
+    return this.request('get', '/v1/groups/{group}', { path: { group } })
+  }
 
   /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
   async addMembers(group: string, members: string[]): Promise<Schemas['GroupIds']> {
     let ids!: Schemas['GroupIds']
     for (const batch of memberBatches(members)) {
-      ids = await this.request('post', '/v1/groups/{group}/members', { path: { group }, body: { members: batch }, idempotent: true })
+      ids = await this.request('post', '/v1/groups/{group}/members', {
+        path: { group },
+        body: { members: batch },
+        idempotent: true,
+      })
     }
     return ids
   }
@@ -283,13 +437,19 @@ class UserClient extends Routes {
   /** Iterates over the members in ascending order of their ids. In a channel this needs an owner or admin. */
   async *members(group: string): AsyncGenerator<Schemas['Member'], void> {
     for (let after: string | null | undefined; after !== null;) {
-      const page: Result<'/v1/groups/{group}/members', 'get'> = await this.request('get', '/v1/groups/{group}/members', { path: { group }, query: { after, limit: MEMBER_PAGE_SIZE } })
+      const page: Result<'/v1/groups/{group}/members', 'get'> = await this.request(
+        'get',
+        '/v1/groups/{group}/members',
+        { path: { group }, query: { after, limit: MEMBER_PAGE_SIZE } },
+      )
       yield* page.members
       after = page.next
     }
   }
 
-  removeMember(group: string, user: string): Promise<void> { return this.request('delete', '/v1/groups/{group}/members/{user}', { path: { group, user } }) }
+  removeMember(group: string, user: string): Promise<void> {
+    return this.request('delete', '/v1/groups/{group}/members/{user}', { path: { group, user } })
+  }
 }
 
 type AdminUser = Result<'/v1/admin/users/{user}', 'get'>
@@ -302,44 +462,78 @@ class ServerClient extends Routes {
   }
 
   /** Creates a user, or updates the fields that are given. */
-  putUser(user: string, body: Body<'/v1/admin/users/{user}', 'put'> = {}): Promise<AdminUser> { return this.request('put', '/v1/admin/users/{user}', { path: { user }, body }) }
+  putUser(user: string, body: Body<'/v1/admin/users/{user}', 'put'> = {}): Promise<AdminUser> {
+    return this.request('put', '/v1/admin/users/{user}', { path: { user }, body })
+  }
 
-  getUser(user: string): Promise<AdminUser> { return this.request('get', '/v1/admin/users/{user}', { path: { user } }) }
+  getUser(user: string): Promise<AdminUser> {
+    return this.request('get', '/v1/admin/users/{user}', { path: { user } })
+  }
 
   /** Iterates over all users, or those whose id has a prefix. */
   async *users({ prefix }: { prefix?: string } = {}): AsyncGenerator<AdminUser, void> {
     for (let after: string | null | undefined; after !== null;) {
-      const page: Result<'/v1/admin/users', 'get'> = await this.request('get', '/v1/admin/users', { query: { prefix, after } })
+      const page: Result<'/v1/admin/users', 'get'> = await this.request('get', '/v1/admin/users', {
+        query: { prefix, after },
+      })
       yield* page.users
       after = page.next
     }
   }
 
   /** Opens a session for a new device. Return it whole to the chat client's `token` callback. */
-  createSession(user: string, body: Body<'/v1/admin/users/{user}/sessions', 'post'> = {}): Promise<Schemas['SessionTokens']> {
+  createSession(
+    user: string,
+    body: Body<'/v1/admin/users/{user}/sessions', 'post'> = {},
+  ): Promise<Schemas['SessionTokens']> {
     // A repetition can only leave a session that nobody uses.
-    return this.request('post', '/v1/admin/users/{user}/sessions', { path: { user }, body, idempotent: true })
+    return this.request('post', '/v1/admin/users/{user}/sessions', {
+      path: { user },
+      body,
+      idempotent: true,
+    })
   }
 
   /** Signs all of a user's devices out. */
-  signOutUser(user: string): Promise<void> { return this.request('delete', '/v1/admin/users/{user}/sessions', { path: { user } }) }
+  signOutUser(user: string): Promise<void> {
+    return this.request('delete', '/v1/admin/users/{user}/sessions', { path: { user } })
+  }
 
   /** Sets a password, and signs all devices out. */
-  resetPassword(user: string, password: string): Promise<void> { return this.request('put', '/v1/admin/users/{user}/password', { path: { user }, body: { password } }) }
+  resetPassword(user: string, password: string): Promise<void> {
+    return this.request('put', '/v1/admin/users/{user}/password', {
+      path: { user },
+      body: { password },
+    })
+  }
 
-  suspendUser(user: string): Promise<AdminUser> { return this.request('put', '/v1/admin/users/{user}/suspension', { path: { user } }) }
-  unsuspendUser(user: string): Promise<AdminUser> { return this.request('delete', '/v1/admin/users/{user}/suspension', { path: { user } }) }
+  suspendUser(user: string): Promise<AdminUser> {
+    return this.request('put', '/v1/admin/users/{user}/suspension', { path: { user } })
+  }
+  unsuspendUser(user: string): Promise<AdminUser> {
+    return this.request('delete', '/v1/admin/users/{user}/suspension', { path: { user } })
+  }
 
   /** Also works while the user is suspended. */
-  removeUserAvatar(user: string): Promise<void> { return this.request('delete', '/v1/admin/users/{user}/avatar', { path: { user } }) }
+  removeUserAvatar(user: string): Promise<void> {
+    return this.request('delete', '/v1/admin/users/{user}/avatar', { path: { user } })
+  }
 
   /** Returns a response whose body streams all of a user's data as JSON lines. */
   exportUser(user: string): Promise<Response> {
-    return this.transport.send('get', '/v1/admin/users/{user}/export' satisfies keyof paths, { path: { user } }, { isStream: true }) as Promise<Response>
+    return this.transport.send(
+      'get',
+      '/v1/admin/users/{user}/export' satisfies keyof paths,
+      { path: { user } },
+      { isStream: true },
+    ) as Promise<Response>
   }
 
   /** Deletes an account for good. `messages` says what happens to those that it sent. */
-  deleteUser(user: string, { messages }: { messages: 'keep' | 'erase' }): Promise<Result<'/v1/admin/users/{user}', 'delete'>> {
+  deleteUser(
+    user: string,
+    { messages }: { messages: 'keep' | 'erase' },
+  ): Promise<Result<'/v1/admin/users/{user}', 'delete'>> {
     return this.request('delete', '/v1/admin/users/{user}', { path: { user }, query: { messages } })
   }
 
@@ -348,14 +542,20 @@ class ServerClient extends Routes {
    * its `line` in the whole input and its `field`; the lines before it are stored. After any error,
    * import the same input again: lines that are stored count as `skipped`, as do those of a retried part.
    */
-  async import(lines: ImportSource, { onProgress, signal }: ImportOptions = {}): Promise<Schemas['ImportCounts']> {
+  async import(
+    lines: ImportSource,
+    { onProgress, signal }: ImportOptions = {},
+  ): Promise<Schemas['ImportCounts']> {
     const total = { users: 0, groups: 0, messages: 0, skipped: 0 }
     let stored = 0
     for await (const part of importParts(lines)) {
       const counts = await this.#importPart(part.body, signal).catch((error: unknown) => {
-        throw error instanceof SynodError && error.line !== undefined ? atLine(error, stored + error.line) : error
+        throw error instanceof SynodError && error.line !== undefined
+          ? atLine(error, stored + error.line)
+          : error
       })
-      for (const key of ['users', 'groups', 'messages', 'skipped'] as const) total[key] += counts[key]
+      for (const key of ['users', 'groups', 'messages', 'skipped'] as const)
+        total[key] += counts[key]
       stored += part.lines
       await onProgress?.(stored)
     }
@@ -365,37 +565,67 @@ class ServerClient extends Routes {
   async #importPart(body: Blob, signal: AbortSignal | undefined): Promise<Schemas['ImportCounts']> {
     for (const deadline = Date.now() + IMPORT_RETRY_PERIOD_MS; ;) {
       try {
-        return await this.request('post', '/v1/admin/import', { body, headers: { 'content-type': 'application/x-ndjson' }, idempotent: true, signal })
+        return await this.request('post', '/v1/admin/import', {
+          body,
+          headers: { 'content-type': 'application/x-ndjson' },
+          idempotent: true,
+          signal,
+        })
       } catch (error) {
-        if (!(error instanceof SynodError) || !error.retryable || Date.now() + error.problem.retryAfter >= deadline) throw error
+        if (
+          !(error instanceof SynodError) ||
+          !error.retryable ||
+          Date.now() + error.problem.retryAfter >= deadline
+        )
+          throw error
         await this.transport.sleep(Math.max(BACKOFF_INITIAL_MS, error.problem.retryAfter), signal)
       }
     }
   }
 
   /** Iterates over all groups and channels, or those whose id has a prefix. The calls below need no member or owner. */
-  async *groups({ prefix }: { prefix?: string } = {}): AsyncGenerator<Schemas['GroupSummary'], void> {
+  async *groups({ prefix }: { prefix?: string } = {}): AsyncGenerator<
+    Schemas['GroupSummary'],
+    void
+  > {
     for (let after: string | null | undefined; after !== null;) {
-      const page: Schemas['GroupPage'] = await this.request('get', '/v1/admin/groups', { query: { prefix, after } })
+      const page: Schemas['GroupPage'] = await this.request('get', '/v1/admin/groups', {
+        query: { prefix, after },
+      })
       yield* page.groups
       after = page.next
     }
   }
 
-  getGroup(group: string): Promise<Schemas['Group']> { return this.request('get', '/v1/admin/groups/{group}', { path: { group } }) }
+  getGroup(group: string): Promise<Schemas['Group']> {
+    return this.request('get', '/v1/admin/groups/{group}', { path: { group } })
+  }
 
   /** Changes the fields that are given. */
-  updateGroup(group: string, body: Schemas['UpdateGroupRequest']): Promise<Schemas['UpdatedGroup']> {
-    return this.request('patch', '/v1/admin/groups/{group}', { path: { group }, body, idempotent: true })
+  updateGroup(
+    group: string,
+    body: Schemas['UpdateGroupRequest'],
+  ): Promise<Schemas['UpdatedGroup']> {
+    return this.request('patch', '/v1/admin/groups/{group}', {
+      path: { group },
+      body,
+      idempotent: true,
+    })
   }
 
   /** Deletes a group and its messages. Its id is never used again. */
-  deleteGroup(group: string): Promise<void> { return this.request('delete', '/v1/admin/groups/{group}', { path: { group } }) }
+  deleteGroup(group: string): Promise<void> {
+    return this.request('delete', '/v1/admin/groups/{group}', { path: { group } })
+  }
 
   /** Iterates over a group's members in ascending order of their ids. */
   async *members(group: string): AsyncGenerator<Schemas['Member'], void> {
     for (let after: string | null | undefined; after !== null;) {
-      const page: Schemas['MemberPage'] = await this.request('get', '/v1/admin/groups/{group}/members', { path: { group }, query: { after, limit: MEMBER_PAGE_SIZE } })
+      const page: Schemas['MemberPage'] = await this.request(
+        'get',
+        '/v1/admin/groups/{group}/members',
+        { path: { group }, query: { after, limit: MEMBER_PAGE_SIZE } },
+      )
       yield* page.members
       after = page.next
     }
@@ -404,28 +634,49 @@ class ServerClient extends Routes {
   /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
   async addMembers(group: string, members: string[]): Promise<void> {
     for (const batch of memberBatches(members)) {
-      await this.request('post', '/v1/admin/groups/{group}/members', { path: { group }, body: { members: batch }, idempotent: true })
+      await this.request('post', '/v1/admin/groups/{group}/members', {
+        path: { group },
+        body: { members: batch },
+        idempotent: true,
+      })
     }
   }
 
   /** Sets a member's role. To replace the only owner, first make another member an owner. */
   setRole(group: string, user: string, role: Schemas['Role']): Promise<Schemas['Membership']> {
-    return this.request('put', '/v1/admin/groups/{group}/members/{user}', { path: { group, user }, body: { role } })
+    return this.request('put', '/v1/admin/groups/{group}/members/{user}', {
+      path: { group, user },
+      body: { role },
+    })
   }
 
   /** Removes a member. If they are the last owner, an active member inherits the group. */
-  removeMember(group: string, user: string): Promise<void> { return this.request('delete', '/v1/admin/groups/{group}/members/{user}', { path: { group, user } }) }
+  removeMember(group: string, user: string): Promise<void> {
+    return this.request('delete', '/v1/admin/groups/{group}/members/{user}', {
+      path: { group, user },
+    })
+  }
 
   /** Removes a user's reaction to any message, and erases its text. */
-  removeReaction(id: string, user: string): Promise<void> { return this.request('delete', '/v1/admin/messages/{id}/reactions/{user}', { path: { id, user } }) }
+  removeReaction(id: string, user: string): Promise<void> {
+    return this.request('delete', '/v1/admin/messages/{id}/reactions/{user}', {
+      path: { id, user },
+    })
+  }
 
   /** Deletes anyone's message, by its canonical id. */
-  deleteMessage(id: string): Promise<Result<'/v1/admin/messages/{id}', 'delete'>> { return this.request('delete', '/v1/admin/messages/{id}', { path: { id } }) }
+  deleteMessage(id: string): Promise<Result<'/v1/admin/messages/{id}', 'delete'>> {
+    return this.request('delete', '/v1/admin/messages/{id}', { path: { id } })
+  }
 
   /** Iterates over the reports, oldest first. */
   async *reports(): AsyncGenerator<Schemas['Report'], void> {
     for (let after: string | null | undefined; after !== null;) {
-      const page: Result<'/v1/admin/reports', 'get'> = await this.request('get', '/v1/admin/reports', { query: { after } })
+      const page: Result<'/v1/admin/reports', 'get'> = await this.request(
+        'get',
+        '/v1/admin/reports',
+        { query: { after } },
+      )
       yield* page.reports
       after = page.next
     }
@@ -433,15 +684,25 @@ class ServerClient extends Routes {
 
   /** Returns one of a report's `files`, by its `uri` or its id. It outlasts its message, until the report is deleted. */
   downloadReportFile(id: string, uri: string): Promise<Blob> {
-    return this.request('get', '/v1/admin/reports/{id}/files/{asset}', { path: { id, asset: uri.slice(uri.lastIndexOf('/') + 1) } })
+    return this.request('get', '/v1/admin/reports/{id}/files/{asset}', {
+      path: { id, asset: uri.slice(uri.lastIndexOf('/') + 1) },
+    })
   }
 
-  deleteReport(id: string): Promise<void> { return this.request('delete', '/v1/admin/reports/{id}', { path: { id } }) }
+  deleteReport(id: string): Promise<void> {
+    return this.request('delete', '/v1/admin/reports/{id}', { path: { id } })
+  }
 
   /** The result has the `secret` for `verifyWebhook`, which is never shown again. */
-  createWebhook(body: Body<'/v1/admin/webhooks', 'post'>): Promise<Schemas['CreatedWebhook']> { return this.request('post', '/v1/admin/webhooks', { body }) }
-  async listWebhooks(): Promise<Schemas['Webhook'][]> { return (await this.request('get', '/v1/admin/webhooks')).webhooks }
-  deleteWebhook(id: string): Promise<void> { return this.request('delete', '/v1/admin/webhooks/{id}', { path: { id } }) }
+  createWebhook(body: Body<'/v1/admin/webhooks', 'post'>): Promise<Schemas['CreatedWebhook']> {
+    return this.request('post', '/v1/admin/webhooks', { body })
+  }
+  async listWebhooks(): Promise<Schemas['Webhook'][]> {
+    return (await this.request('get', '/v1/admin/webhooks')).webhooks
+  }
+  deleteWebhook(id: string): Promise<void> {
+    return this.request('delete', '/v1/admin/webhooks/{id}', { path: { id } })
+  }
 
   /**
    * Follows the event feed until `signal` aborts or the client closes. It waits out any outage, and
@@ -451,7 +712,10 @@ class ServerClient extends Routes {
     while (!signal?.aborted) {
       let page: Schemas['EventPage']
       try {
-        page = await this.request('get', '/v1/admin/events', { query: { cursor, limit: EVENT_PAGE_SIZE, wait: cursor ? EVENT_WAIT_SECONDS : 0 }, signal })
+        page = await this.request('get', '/v1/admin/events', {
+          query: { cursor, limit: EVENT_PAGE_SIZE, wait: cursor ? EVENT_WAIT_SECONDS : 0 },
+          signal,
+        })
       } catch (error) {
         if (signal?.aborted || (error instanceof SynodError && error.code === 'closed')) return
         if (!(error instanceof SynodError) || !error.retryable) throw error
@@ -465,25 +729,42 @@ class ServerClient extends Routes {
   }
 
   /** Ends the requests in flight. An idle client does not keep the process alive. */
-  close(): void { this.transport.close() }
+  close(): void {
+    this.transport.close()
+  }
 }
 
 export type { ServerClient, UserClient }
 
-export function createServerClient(options: ServerOptions): ServerClient { return new ServerClient(new Transport(options)) }
+export function createServerClient(options: ServerOptions): ServerClient {
+  return new ServerClient(new Transport(options))
+}
 
 /**
  * Checks the signature and age of a webhook request, and returns its events. `body` must be the bytes
  * as they arrived, not parsed JSON. Throws `invalid_signature`. An event can arrive twice; its `id`
  * is then the same.
  */
-export function verifyWebhook(secret: string, body: string | Uint8Array, headers: Headers | Record<string, string | string[] | undefined>): FeedEvent[] {
-  if (typeof body !== 'string' && !(body instanceof Uint8Array)) throw invalid('body', 'must be the raw body of the request, not parsed JSON')
+export function verifyWebhook(
+  secret: string,
+  body: string | Uint8Array,
+  headers: Headers | Record<string, string | string[] | undefined>,
+): FeedEvent[] {
+  if (typeof body !== 'string' && !(body instanceof Uint8Array))
+    throw invalid('body', 'must be the raw body of the request, not parsed JSON')
   const webhook = new Webhook(secret)
-  const fields = Object.fromEntries(typeof headers.entries === 'function' ? headers.entries() : Object.entries(headers)) as Record<string, string>
+  const fields = Object.fromEntries(
+    typeof headers.entries === 'function' ? headers.entries() : Object.entries(headers),
+  ) as Record<string, string>
   try {
     return (webhook.verify(body, fields) as { events: FeedEvent[] }).events
   } catch (cause) {
-    throw new SynodError(localProblem('invalid_signature', `The webhook request is not authentic: ${(cause as Error).message}.`), { cause })
+    throw new SynodError(
+      localProblem(
+        'invalid_signature',
+        `The webhook request is not authentic: ${(cause as Error).message}.`,
+      ),
+      { cause },
+    )
   }
 }

@@ -14,30 +14,66 @@ import { Store, type Session } from './store.js'
 const A = '0a'.repeat(16)
 const bob = { kind: 'direct' as const, name: 'bob' }
 const alice: Session = { user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: 0 }
-const refusal: Problem = { code: 'too_large', detail: '', retryable: false, retryAfter: 0, unknown: false, expected: 0 }
+const refusal: Problem = {
+  code: 'too_large',
+  detail: '',
+  retryable: false,
+  retryAfter: 0,
+  unknown: false,
+  expected: 0,
+}
 
 let store: Store
 
-const write = (id: string) => store.enqueue({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
+const write = (id: string) =>
+  store.enqueue({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
 const record = (...entries: StoreRecord[]) => store.record(entries, 'alice', '1')
 const orders = async () => (await store.outbox()).messages.map(({ id, order }) => `${id}${order}`)
-const change = (number: number, what: Change['what']): Change => ({ conversation: A, number, after: 1, by: 'bob', at: 1, what })
+const change = (number: number, what: Change['what']): Change => ({
+  conversation: A,
+  number,
+  after: 1,
+  by: 'bob',
+  at: 1,
+  what,
+})
 function message(seq: number, over: Partial<Message> = {}): Message {
   return {
-    conversation: A, seq, sender: 'bob', peer: { kind: 'direct', name: 'alice' }, messageId: `m${seq}`, at: seq, text: `${seq}`,
-    uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], chain: `c${seq}`, ...over,
+    conversation: A,
+    seq,
+    sender: 'bob',
+    peer: { kind: 'direct', name: 'alice' },
+    messageId: `m${seq}`,
+    at: seq,
+    text: `${seq}`,
+    uris: [],
+    replyTo: 0,
+    edits: 0,
+    deleted: false,
+    reactions: [],
+    chain: `c${seq}`,
+    ...over,
   }
 }
 
 let names = 0
 /** Each returns a function that opens the same, new storage. */
 const STORAGES: Record<string, () => () => ClientStorage> = {
-  IndexedDB: (name = `store ${(names += 1)}`) => () => indexedDbStorage(name),
-  memory: (storage = memoryStorage()) => () => storage,
+  IndexedDB:
+    (name = `store ${(names += 1)}`) =>
+    () =>
+      indexedDbStorage(name),
+  memory:
+    (storage = memoryStorage()) =>
+    () =>
+      storage,
   'key-value'() {
     const items = new Map<string, string>()
     const strings: KeyValueStore = {
-      getAllKeys: () => [...items.keys()], getItem: (key) => items.get(key), setItem: (key, value) => items.set(key, value), removeItem: (key) => items.delete(key),
+      getAllKeys: () => [...items.keys()],
+      getItem: (key) => items.get(key),
+      setItem: (key, value) => items.set(key, value),
+      removeItem: (key) => items.delete(key),
     }
     return () => {
       const storage = keyValueStorage(strings)
@@ -55,35 +91,75 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await store.signIn(alice)
   })
 
-  test.each([{}, { encryption: 'opened', body: Uint8Array.of(1) }] as const)('the reads of a delivery do not grow with its size: %j', async (over) => {
-    let reads = 0
-    const storage = reopen()
-    store = new Store({
-      ...storage,
-      transaction: (mode, body) => storage.transaction(mode, (tx) => body({
-        ...tx,
-        get: (...args) => { reads += 1; return tx.get(...args) },
-        scan: (...args) => { reads += 1; return tx.scan(...args) },
-      })),
-    })
-    await record({ type: 'messages', messages: [message(1, over)] })
-    const forOne = reads
-    await record({ type: 'messages', messages: Array.from({ length: 64 }, (_, at) => message(at + 2, over)) })
-    expect(reads - forOne).toBeLessThanOrEqual(forOne)
-    expect(await store.latestMessages(A, 100)).toHaveLength(65)
-  })
+  test.each([{}, { encryption: 'opened', body: Uint8Array.of(1) }] as const)(
+    'the reads of a delivery do not grow with its size: %j',
+    async (over) => {
+      let reads = 0
+      const storage = reopen()
+      store = new Store({
+        ...storage,
+        transaction: (mode, body) =>
+          storage.transaction(mode, (tx) =>
+            body({
+              ...tx,
+              get: (...args) => {
+                reads += 1
+                return tx.get(...args)
+              },
+              scan: (...args) => {
+                reads += 1
+                return tx.scan(...args)
+              },
+            }),
+          ),
+      })
+      await record({ type: 'messages', messages: [message(1, over)] })
+      const forOne = reads
+      await record({
+        type: 'messages',
+        messages: Array.from({ length: 64 }, (_, at) => message(at + 2, over)),
+      })
+      expect(reads - forOne).toBeLessThanOrEqual(forOne)
+      expect(await store.latestMessages(A, 100)).toHaveLength(65)
+    },
+  )
 
   test('a delivery sees its own writes, and its discarding of a history', async () => {
-    await record({ type: 'messages', messages: [message(1, { edits: 1, text: 'edited' }), message(1), message(2), message(3, { deleted: true })] })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'edited' }, {}, { deleted: true }])
+    await record({
+      type: 'messages',
+      messages: [
+        message(1, { edits: 1, text: 'edited' }),
+        message(1),
+        message(2),
+        message(3, { deleted: true }),
+      ],
+    })
+    expect(await store.latestMessages(A, 9)).toMatchObject([
+      { text: 'edited' },
+      {},
+      { deleted: true },
+    ])
     await record({ type: 'messages', messages: [message(2, { chain: 'other' }), message(3)] })
     expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 2 }, { seq: 3, deleted: false }])
   })
 
   test('tabs that write at once get different numbers without a gap', async () => {
     const other = new Store(reopen())
-    const draft = (id: string) => ({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
-    await Promise.all([store.enqueue(draft('a')), other.enqueue(draft('b')), store.enqueue(draft('c')), other.enqueue(draft('d'))])
+    const draft = (id: string) => ({
+      id,
+      conversation: A,
+      peer: bob,
+      text: id,
+      replyTo: 0,
+      files: [],
+      at: 1,
+    })
+    await Promise.all([
+      store.enqueue(draft('a')),
+      other.enqueue(draft('b')),
+      store.enqueue(draft('c')),
+      other.enqueue(draft('d')),
+    ])
     const { messages } = await store.outbox()
     expect(messages.map((one) => one.order)).toEqual([1, 2, 3, 4])
   })
@@ -92,15 +168,22 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await write('a')
     await record({ type: 'tried', id: 'a' }, { type: 'stored', id: 'a', seq: 7, at: 5, order: 1 })
     expect(await orders()).toEqual([])
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 7, sender: 'alice', messageId: 'a', text: 'a' }])
+    expect(await store.latestMessages(A, 9)).toMatchObject([
+      { seq: 7, sender: 'alice', messageId: 'a', text: 'a' },
+    ])
     await write('b')
     expect(await orders()).toEqual(['b2'])
   })
 
   test('any range of a conversation can be read', async () => {
     await record({ type: 'messages', messages: [1, 2, 3, 4, 5].map((seq) => message(seq)) })
-    const seqs = async (limit: number, before?: number) => (await store.latestMessages(A, limit, before)).map((one) => one.seq)
-    expect([await seqs(2), await seqs(2, 4), await seqs(9, 3)]).toEqual([[4, 5], [2, 3], [1, 2]])
+    const seqs = async (limit: number, before?: number) =>
+      (await store.latestMessages(A, limit, before)).map((one) => one.seq)
+    expect([await seqs(2), await seqs(2, 4), await seqs(9, 3)]).toEqual([
+      [4, 5],
+      [2, 3],
+      [1, 2],
+    ])
   })
 
   test('leaving takes effect immediately, and the next message undoes it', async () => {
@@ -115,7 +198,10 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
 
   test('a refused message frees its number, and comes back as the newest', async () => {
     for (const id of ['a', 'b', 'c']) await write(id)
-    await record({ type: 'failed', id: 'a', problem: refusal }, { type: 'renumber', conversation: A, next: 1 })
+    await record(
+      { type: 'failed', id: 'a', problem: refusal },
+      { type: 'renumber', conversation: A, next: 1 },
+    )
     expect((await orders()).slice(1)).toEqual(['b1', 'c2'])
     await store.retry('a')
     expect(await orders()).toEqual(['b1', 'c2', 'a3'])
@@ -140,11 +226,18 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
 
   test('a new session restarts numbering and does not resend attempted messages', async () => {
     for (const id of ['a', 'b', 'c']) await write(id)
-    await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 }, { type: 'tried', id: 'b' }, { type: 'resume', token: 'r' })
+    await record(
+      { type: 'stored', id: 'a', seq: 1, at: 1, order: 1 },
+      { type: 'tried', id: 'b' },
+      { type: 'resume', token: 'r' },
+    )
     await store.clearSession()
     await store.signIn({ ...alice, device: '2' })
     const { messages } = await store.outbox()
-    expect(messages).toMatchObject([{ id: 'b', failed: { unknown: true } }, { id: 'c', order: 1 }])
+    expect(messages).toMatchObject([
+      { id: 'b', failed: { unknown: true } },
+      { id: 'c', order: 1 },
+    ])
     expect(await store.resumeToken()).toBe('')
     expect(await store.latestMessages(A, 9)).toHaveLength(1)
   })
@@ -154,9 +247,13 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await store.enqueue({ id: 'a', conversation: A, peer: bob, text: '', replyTo: 0, files, at: 1 })
     await store.saveUploadState('a', 0, { at: '/v1/uploads/1-0a', key: 'k' })
     const other = new Store(reopen())
-    expect((await other.outbox()).messages[0]?.files).toEqual([{ ...files[0], upload: { at: '/v1/uploads/1-0a', key: 'k' } }])
+    expect((await other.outbox()).messages[0]?.files).toEqual([
+      { ...files[0], upload: { at: '/v1/uploads/1-0a', key: 'k' } },
+    ])
     await store.finishUpload('a', 0, '/v1.0/asset/0a')
-    expect((await other.outbox()).messages[0]?.files).toEqual([{ ...files[0], uri: '/v1.0/asset/0a' }])
+    expect((await other.outbox()).messages[0]?.files).toEqual([
+      { ...files[0], uri: '/v1.0/asset/0a' },
+    ])
   })
 
   test('signing in as another user erases the data', async () => {
@@ -175,8 +272,14 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
 
   test('a diverged history replaces the stored one and keeps the outbox', async () => {
     await write('mine')
-    await record({ type: 'messages', messages: [message(1), message(2), message(3)] }, { type: 'read', conversation: A, seq: 3 })
-    await record({ type: 'messages', messages: [message(2, { chain: 'another', text: 'restored' })] })
+    await record(
+      { type: 'messages', messages: [message(1), message(2), message(3)] },
+      { type: 'read', conversation: A, seq: 3 },
+    )
+    await record({
+      type: 'messages',
+      messages: [message(2, { chain: 'another', text: 'restored' })],
+    })
     expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 2, text: 'restored' }])
     expect(await store.conversation(A)).toMatchObject({ last: 2, read: 0 })
     expect(await orders()).toEqual(['mine1'])
@@ -184,17 +287,33 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
 
   test('a page that ends before the local history resets it, but an older page does not', async () => {
     await record({ type: 'messages', messages: [message(8), message(9)] })
-    await record({ type: 'messages', messages: [message(7)], page: { conversation: A, before: 8, expired: 0, last: 9 } })
+    await record({
+      type: 'messages',
+      messages: [message(7)],
+      page: { conversation: A, before: 8, expired: 0, last: 9 },
+    })
     expect(await store.latestMessages(A, 9)).toHaveLength(3)
-    await record({ type: 'messages', messages: [message(4)], page: { conversation: A, before: 10, expired: 0, last: 4 } })
+    await record({
+      type: 'messages',
+      messages: [message(4)],
+      page: { conversation: A, before: 10, expired: 0, last: 4 },
+    })
     expect(await store.latestMessages(A, 9)).toHaveLength(1)
   })
 
   test('an empty page or expired messages advance the first sequence number', async () => {
     await record({ type: 'messages', messages: [message(8), message(9)] })
-    await record({ type: 'messages', messages: [message(7)], page: { conversation: A, before: 8, expired: 5, last: 9 } })
+    await record({
+      type: 'messages',
+      messages: [message(7)],
+      page: { conversation: A, before: 8, expired: 5, last: 9 },
+    })
     expect((await store.conversation(A))?.first).toBe(6)
-    await record({ type: 'messages', messages: [], page: { conversation: A, before: 7, expired: 5, last: 9 } })
+    await record({
+      type: 'messages',
+      messages: [],
+      page: { conversation: A, before: 7, expired: 5, last: 9 },
+    })
     expect((await store.conversation(A))?.first).toBe(7)
   })
 
@@ -203,7 +322,11 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     const row = (await store.conversation(A))!
     await store.mergeList([{ ...row, first: 3 }], true, 0)
     expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([3, 4, 5])
-    await record({ type: 'messages', messages: [message(5)], page: { conversation: A, before: 6, expired: 4, last: 5 } })
+    await record({
+      type: 'messages',
+      messages: [message(5)],
+      page: { conversation: A, before: 6, expired: 4, last: 5 },
+    })
     expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([5])
     const { lastMessage: _, ...all } = row
     await store.mergeList([{ ...all, first: 6 }], true, 0)
@@ -222,35 +345,75 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   test('a list that lags too far to be updated does not store its last message', async () => {
     await store.mergeList([{ ...newConversation(A, bob), last: 1 }], true, 0)
     await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
-    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }], true, 0)
+    await store.mergeList(
+      [{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }],
+      true,
+      0,
+    )
     expect(await store.latestMessages(A, 9)).toEqual([])
     expect((await store.conversation(A))?.lastMessage).toBeUndefined()
   })
 
   test('the first list gets the changes that overtook it', async () => {
-    await record({ type: 'changes', changes: [change(1, { kind: 'edited', seq: 1, text: 'listed' }), change(2, { kind: 'edited', seq: 1, text: 'new' })] })
-    await store.mergeList([{ ...newConversation(A, bob), last: 1, changes: 1, lastMessage: message(1, { text: 'listed', edits: 1 }) }], true, 0)
+    await record({
+      type: 'changes',
+      changes: [
+        change(1, { kind: 'edited', seq: 1, text: 'listed' }),
+        change(2, { kind: 'edited', seq: 1, text: 'new' }),
+      ],
+    })
+    await store.mergeList(
+      [
+        {
+          ...newConversation(A, bob),
+          last: 1,
+          changes: 1,
+          lastMessage: message(1, { text: 'listed', edits: 1 }),
+        },
+      ],
+      true,
+      0,
+    )
     expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 2 }])
     expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
   })
 
   test('the first list gets a deletion that follows a change which it lacks', async () => {
     await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
-    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }], true, 0)
-    expect(await store.conversation(A)).toMatchObject({ changes: 0, lastMessage: { deleted: true, text: '' } })
+    await store.mergeList(
+      [{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }],
+      true,
+      0,
+    )
+    expect(await store.conversation(A)).toMatchObject({
+      changes: 0,
+      lastMessage: { deleted: true, text: '' },
+    })
   })
 
   test('a sent message gets the changes that overtook its acknowledgement, even after a reload, but none from before a restore', async () => {
     for (const id of ['a', 'b']) await write(id)
-    await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 1 }), change(2, { kind: 'deleted', seq: 2 })] })
+    await record({
+      type: 'changes',
+      changes: [change(1, { kind: 'deleted', seq: 1 }), change(2, { kind: 'deleted', seq: 2 })],
+    })
     store = new Store(reopen())
-    await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 }, { type: 'stored', id: 'b', seq: 2, at: 9, order: 2 })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ deleted: true, text: '' }, { deleted: false, text: 'b' }])
+    await record(
+      { type: 'stored', id: 'a', seq: 1, at: 1, order: 1 },
+      { type: 'stored', id: 'b', seq: 2, at: 9, order: 2 },
+    )
+    expect(await store.latestMessages(A, 9)).toMatchObject([
+      { deleted: true, text: '' },
+      { deleted: false, text: 'b' },
+    ])
   })
 
   test('changes are not kept once the outbox is empty', async () => {
     await write('a')
-    await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 2 })] }, { type: 'stored', id: 'a', seq: 1, at: 1, order: 1 })
+    await record(
+      { type: 'changes', changes: [change(1, { kind: 'deleted', seq: 2 })] },
+      { type: 'stored', id: 'a', seq: 1, at: 1, order: 1 },
+    )
     await write('b')
     await record({ type: 'stored', id: 'b', seq: 2, at: 1, order: 2 })
     expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'a' }, { text: 'b' }])
@@ -258,7 +421,12 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
 
   test('a late acknowledgement does not undo a reaction', async () => {
     await write('a')
-    await record({ type: 'messages', messages: [message(1, { sender: 'alice', messageId: 'a', reactions: [{ user: 'bob', text: '+1' }] })] })
+    await record({
+      type: 'messages',
+      messages: [
+        message(1, { sender: 'alice', messageId: 'a', reactions: [{ user: 'bob', text: '+1' }] }),
+      ],
+    })
     await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 })
     expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
   })
@@ -266,24 +434,60 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   test('a page gets the changes that overtook it, except for an edit of an encrypted message', async () => {
     await record({ type: 'messages', messages: [message(4)] })
     const changes = [
-      change(1, { kind: 'deleted', seq: 1 }), change(2, { kind: 'edited', seq: 2, text: 'new' }),
-      change(3, { kind: 'edited', seq: 3, text: 'forged' }), change(4, { kind: 'reacted', seq: 4, text: '+1' }),
+      change(1, { kind: 'deleted', seq: 1 }),
+      change(2, { kind: 'edited', seq: 2, text: 'new' }),
+      change(3, { kind: 'edited', seq: 3, text: 'forged' }),
+      change(4, { kind: 'reacted', seq: 4, text: '+1' }),
     ]
     const messages = [message(1), message(2), message(3, { encryption: 'opened' }), message(4)]
-    await record({ type: 'changes', changes }, { type: 'messages', messages, page: { conversation: A, before: 5, expired: 0, last: 4, changes } })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ deleted: true }, { text: 'new' }, { text: '3' }, { reactions: [{ text: '+1' }] }])
+    await record(
+      { type: 'changes', changes },
+      {
+        type: 'messages',
+        messages,
+        page: { conversation: A, before: 5, expired: 0, last: 4, changes },
+      },
+    )
+    expect(await store.latestMessages(A, 9)).toMatchObject([
+      { deleted: true },
+      { text: 'new' },
+      { text: '3' },
+      { reactions: [{ text: '+1' }] },
+    ])
   })
 
   test('a redelivered change does not undo a later one in a page', async () => {
-    const [added, removed] = [change(1, { kind: 'reacted', seq: 1, text: '+1' }), change(2, { kind: 'reacted', seq: 1, text: '' })]
-    await record({ type: 'messages', messages: [message(2)] }, { type: 'changes', changes: [added, removed, added] })
-    await record({ type: 'messages', messages: [message(1)], page: { conversation: A, before: 2, expired: 0, last: 2, changes: [added] } })
+    const [added, removed] = [
+      change(1, { kind: 'reacted', seq: 1, text: '+1' }),
+      change(2, { kind: 'reacted', seq: 1, text: '' }),
+    ]
+    await record(
+      { type: 'messages', messages: [message(2)] },
+      { type: 'changes', changes: [added, removed, added] },
+    )
+    await record({
+      type: 'messages',
+      messages: [message(1)],
+      page: { conversation: A, before: 2, expired: 0, last: 2, changes: [added] },
+    })
     expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([])
   })
 
   test('a change is applied once, including to the list preview', async () => {
     await record({ type: 'messages', messages: [message(1)] })
-    const edited: StoreRecord = { type: 'changes', changes: [{ conversation: A, number: 1, after: 1, by: 'bob', at: 1, what: { kind: 'edited', seq: 1, text: 'new' } }] }
+    const edited: StoreRecord = {
+      type: 'changes',
+      changes: [
+        {
+          conversation: A,
+          number: 1,
+          after: 1,
+          by: 'bob',
+          at: 1,
+          what: { kind: 'edited', seq: 1, text: 'new' },
+        },
+      ],
+    }
     await record(edited, edited)
     expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 1 }])
     expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
@@ -305,20 +509,40 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await record({ type: 'messages', messages: [opened] })
     await record({ type: 'messages', messages: [message(2, { text: '', encryption: 'before' })] })
     await record({ type: 'messages', messages: [message(2, { text: 'something else' })] })
-    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'secret', encryption: 'opened' }])
+    expect(await store.latestMessages(A, 9)).toMatchObject([
+      { text: 'secret', encryption: 'opened' },
+    ])
     expect((await store.conversation(A))?.lastMessage).toMatchObject({ text: 'secret' })
   })
 
   test('keys are deleted with their history and with the session', async () => {
-    const note = { 'standing': 'inside' as const, since: 1, members: [], change: 0, published: new Map(), sealedFrom: 1, heard: 1, retired: [] }
-    await record({ type: 'messages', messages: [message(1)] }, { type: 'keys', rows: [{ id: A, note }] })
+    const note = {
+      standing: 'inside' as const,
+      since: 1,
+      members: [],
+      change: 0,
+      published: new Map(),
+      sealedFrom: 1,
+      heard: 1,
+      retired: [],
+    }
+    await record(
+      { type: 'messages', messages: [message(1)] },
+      { type: 'keys', rows: [{ id: A, note }] },
+    )
     expect((await store.conversation(A))?.encrypted).toBe(true)
-    expect(await record({ type: 'messages', messages: [message(1, { chain: 'another' })] })).toMatchObject({ rewritten: true })
-    expect(await store.keys()).toEqual([{ id: A, note: { ...note, 'standing': 'unknown', since: 0, heard: 0 } }])
+    expect(
+      await record({ type: 'messages', messages: [message(1, { chain: 'another' })] }),
+    ).toMatchObject({ rewritten: true })
+    expect(await store.keys()).toEqual([
+      { id: A, note: { ...note, standing: 'unknown', since: 0, heard: 0 } },
+    ])
     await record({ type: 'keys', rows: [{ id: A, note }] })
     await store.requestEncryption(A, bob)
     await store.signIn({ ...alice, device: '2' })
-    expect(await store.keys()).toEqual([{ id: A, note: expect.objectContaining({ sealedFrom: 1, heard: 0 }) }])
+    expect(await store.keys()).toEqual([
+      { id: A, note: expect.objectContaining({ sealedFrom: 1, heard: 0 }) },
+    ])
     // The request belongs to the user, not the device.
     expect(await store.encryptionRequests()).toEqual([{ id: A, peer: bob }])
   })
@@ -326,31 +550,65 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   test('a failed transaction leaves nothing behind, and values are copies', async () => {
     const storage = reopen()
     const value = { count: 1 }
-    await storage.transaction('write', async (tx) => { for (const key of ['a', 'b', 'c']) await tx.put('files', key, value) })
+    await storage.transaction('write', async (tx) => {
+      for (const key of ['a', 'b', 'c']) await tx.put('files', key, value)
+    })
     value.count = 2
-    await expect(storage.transaction('write', async (tx) => {
-      await tx.put('files', 'a', value)
-      await tx.delete('files', { from: 'b', to: 'z' })
-      await tx.put('files', 'd', value)
-      throw new Error('undo')
-    })).rejects.toThrow('undo')
-    expect(await storage.transaction('read', (tx) => tx.scan('files', { from: '', to: 'z' }))).toEqual([{ count: 1 }, { count: 1 }, { count: 1 }])
+    await expect(
+      storage.transaction('write', async (tx) => {
+        await tx.put('files', 'a', value)
+        await tx.delete('files', { from: 'b', to: 'z' })
+        await tx.put('files', 'd', value)
+        throw new Error('undo')
+      }),
+    ).rejects.toThrow('undo')
+    expect(
+      await storage.transaction('read', (tx) => tx.scan('files', { from: '', to: 'z' })),
+    ).toEqual([{ count: 1 }, { count: 1 }, { count: 1 }])
   })
 
   test('a delivery is an event once, even if the list stored it first; history and own sends are none', async () => {
-    const events = async (entry: StoreRecord) => (await record(entry)).updates.flatMap(({ type, event }) => (type === 'message' ? [event.message.seq] : []))
-    await store.mergeList([{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }], true, 0)
-    expect(await events({ type: 'messages', messages: [message(1)], page: { conversation: A, before: 2, expired: 0, last: 3 } })).toEqual([])
+    const events = async (entry: StoreRecord) =>
+      (await record(entry)).updates.flatMap(({ type, event }) =>
+        type === 'message' ? [event.message.seq] : [],
+      )
+    await store.mergeList(
+      [{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }],
+      true,
+      0,
+    )
+    expect(
+      await events({
+        type: 'messages',
+        messages: [message(1)],
+        page: { conversation: A, before: 2, expired: 0, last: 3 },
+      }),
+    ).toEqual([])
     expect(await events({ type: 'messages', messages: [message(2), message(3)] })).toEqual([2, 3])
-    const own = (seq: number, device: string) => message(seq, { sender: 'alice', peer: bob, device })
-    expect(await events({ type: 'messages', messages: [message(3), own(4, '1'), own(5, '2')] })).toEqual([5])
-    expect((await store.latestMessages(A, 9)).map(({ peer }) => peer.name)).toEqual(Array(5).fill('bob'))
+    const own = (seq: number, device: string) =>
+      message(seq, { sender: 'alice', peer: bob, device })
+    expect(
+      await events({ type: 'messages', messages: [message(3), own(4, '1'), own(5, '2')] }),
+    ).toEqual([5])
+    expect((await store.latestMessages(A, 9)).map(({ peer }) => peer.name)).toEqual(
+      Array(5).fill('bob'),
+    )
   })
 
   test('queueing a pending message again has no effect, and its id serves no other', async () => {
     await write('a')
     await write('a')
-    await expect(store.enqueue({ id: 'a', conversation: A, peer: bob, text: 'other', replyTo: 0, files: [], at: 1 })).rejects.toMatchObject({ field: 'messageId' })
+    await expect(
+      store.enqueue({
+        id: 'a',
+        conversation: A,
+        peer: bob,
+        text: 'other',
+        replyTo: 0,
+        files: [],
+        at: 1,
+      }),
+    ).rejects.toMatchObject({ field: 'messageId' })
     expect(await orders()).toEqual(['a1'])
   })
 })

@@ -11,22 +11,74 @@ import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
-import { hideUnexpectedPlaintext, MEMBERSHIP, withoutHistory, type StoredIdentity, type StoredGroup } from './keys/index.js'
-import { ProfileStore } from './profiles/store.js'
-import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
-import { unreadableRanges } from './receipts.js'
-import { keepEarlyChange, pruneEarlyChanges, RecentChanges, withEarlyChanges } from './recent-changes.js'
 import {
-  CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
-  withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
-  type SeqRange, type UnapprovedDevice, withRole, mayChange,
+  hideUnexpectedPlaintext,
+  MEMBERSHIP,
+  withoutHistory,
+  type StoredIdentity,
+  type StoredGroup,
+} from './keys/index.js'
+import { ProfileStore } from './profiles/store.js'
+import {
+  expireBefore,
+  forgetBefore,
+  onDeleted,
+  preloadFor,
+  putMessage,
+  refreshConversation,
+  withStoredMessages,
+} from './message-store.js'
+import { unreadableRanges } from './receipts.js'
+import {
+  keepEarlyChange,
+  pruneEarlyChanges,
+  RecentChanges,
+  withEarlyChanges,
+} from './recent-changes.js'
+import {
+  CACHED_FILE_BYTES_MAX,
+  toStoredMessage,
+  hasDiverged,
+  isControl,
+  newConversation,
+  isUnread,
+  renumber,
+  resetConversation,
+  withChange,
+  withHead,
+  withListed,
+  withMessage,
+  withOwnPeer,
+  withRead,
+  type Change,
+  type ChannelHead,
+  type Conversation,
+  type Message,
+  type OutgoingMessage,
+  type Upload,
+  type MessageOp,
+  type SeqRange,
+  type UnapprovedDevice,
+  withRole,
+  mayChange,
 } from './records.js'
 import { toRelation } from './relations.js'
 import { requireWebCrypto } from './runtime.js'
 import type { ClientStorage } from './storage/storage.js'
 import {
-  ALL_KEYS, between, cacheKey, CHUNK_ROWS, messageChunk, numbered, openTables, type EncryptionRequest, type MetaLists,
-  type RunTransaction, type Session, type StoreUpdate, type Tables,
+  ALL_KEYS,
+  between,
+  cacheKey,
+  CHUNK_ROWS,
+  messageChunk,
+  numbered,
+  openTables,
+  type EncryptionRequest,
+  type MetaLists,
+  type RunTransaction,
+  type Session,
+  type StoreUpdate,
+  type Tables,
 } from './tables.js'
 import type { Group, Role } from './types.js'
 import { ContactStore, refreshWarnings } from './verification/store.js'
@@ -37,7 +89,10 @@ export type { Session, StoreUpdate } from './tables.js'
 /** What a user sets on an entry of their conversation list. */
 export type ListFlag = 'muted' | 'pinned' | 'archived'
 
-interface Outbox { messages: OutgoingMessage[]; ops: MessageOp[] }
+interface Outbox {
+  messages: OutgoingMessage[]
+  ops: MessageOp[]
+}
 
 /** Changes that are shown as lines between messages. */
 const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'retention'])
@@ -53,7 +108,8 @@ const TIMELINE_CHANGES_MAX = 1_000
 const ROLES: Record<number, Role> = { 1: 'member', 2: 'admin', 3: 'owner' }
 
 export class Store {
-  readonly #run: RunTransaction = (mode, body) => this.storage.transaction(mode, (tx) => body(openTables(tx)))
+  readonly #run: RunTransaction = (mode, body) =>
+    this.storage.transaction(mode, (tx) => body(openTables(tx)))
   readonly #recent = new RecentChanges()
   readonly backup = new BackupStore(this.#run)
   readonly contacts = new ContactStore(this.#run)
@@ -61,11 +117,19 @@ export class Store {
 
   constructor(private readonly storage: ClientStorage) {}
 
-  close(): void { this.storage.close() }
+  close(): void {
+    this.storage.close()
+  }
 
-  session(): Promise<Session | undefined> { return this.#run('read', (tx) => tx.meta.get('session')) }
-  async resumeToken(): Promise<string> { return (await this.#run('read', (tx) => tx.meta.get('resume'))) ?? '' }
-  saveSession(session: Session): Promise<void> { return this.#run('write', (tx) => tx.meta.put('session', session)) }
+  session(): Promise<Session | undefined> {
+    return this.#run('read', (tx) => tx.meta.get('session'))
+  }
+  async resumeToken(): Promise<string> {
+    return (await this.#run('read', (tx) => tx.meta.get('resume'))) ?? ''
+  }
+  saveSession(session: Session): Promise<void> {
+    return this.#run('write', (tx) => tx.meta.put('session', session))
+  }
 
   /** Returns a random id that lasts until the user signs out. */
   installationId(): Promise<string> {
@@ -86,25 +150,45 @@ export class Store {
       if ((await tx.meta.get('owner')) !== session.user) await tx.clear()
       else await adoptOutbox(tx)
       // The keys belong to the previous device.
-      await tx.keys.forEach(ALL_KEYS, (row) => ('note' in row && row.note.sealedFrom > 0 ? tx.keys.put(withoutHistory(row)) : tx.keys.delete(row.id)))
+      await tx.keys.forEach(ALL_KEYS, (row) =>
+        'note' in row && row.note.sealedFrom > 0
+          ? tx.keys.put(withoutHistory(row))
+          : tx.keys.delete(row.id),
+      )
       if (installation) await tx.meta.put('installation', installation)
-      await Promise.all([tx.meta.put('session', session), tx.meta.put('owner', session.user), tx.meta.delete('resume')])
+      await Promise.all([
+        tx.meta.put('session', session),
+        tx.meta.put('owner', session.user),
+        tx.meta.delete('resume'),
+      ])
     })
   }
 
   /** Returns the user whose data is stored, signed in or not. */
-  owner(): Promise<string | undefined> { return this.#run('read', (tx) => tx.meta.get('owner')) }
+  owner(): Promise<string | undefined> {
+    return this.#run('read', (tx) => tx.meta.get('owner'))
+  }
 
   /** Removes an ended session, but keeps the data for the same user's next sign-in. */
-  clearSession(): Promise<void> { return this.#run('write', (tx) => tx.meta.delete('session')) }
+  clearSession(): Promise<void> {
+    return this.#run('write', (tx) => tx.meta.delete('session'))
+  }
 
-  clear(): Promise<void> { return this.#run('durable', (tx) => tx.clear()) }
+  clear(): Promise<void> {
+    return this.#run('durable', (tx) => tx.clear())
+  }
 
-  conversations(): Promise<Conversation[]> { return this.#run('read', (tx) => tx.conversations.getAll()) }
-  conversation(id: ConversationId): Promise<Conversation | undefined> { return this.#run('read', (tx) => tx.conversations.get(id)) }
+  conversations(): Promise<Conversation[]> {
+    return this.#run('read', (tx) => tx.conversations.getAll())
+  }
+  conversation(id: ConversationId): Promise<Conversation | undefined> {
+    return this.#run('read', (tx) => tx.conversations.get(id))
+  }
 
   /** Whether the cluster's conversation list has ever been merged. */
-  async isListSynced(): Promise<boolean> { return (await this.#run('read', (tx) => tx.meta.get('listSynced'))) ?? false }
+  async isListSynced(): Promise<boolean> {
+    return (await this.#run('read', (tx) => tx.meta.get('listSynced'))) ?? false
+  }
 
   /** Returns the newest `limit` stored messages below sequence number `before`, ascending. */
   latestMessages(id: ConversationId, limit: number, before = Infinity): Promise<Message[]> {
@@ -112,12 +196,19 @@ export class Store {
   }
 
   /** Reads all that a timeline shows, in one transaction. It leaves out the messages in the ascending ranges `skipped`. */
-  window(id: ConversationId, before: number, limitFor: (row: Conversation | undefined) => number, skipped: SeqRange[] = []) {
+  window(
+    id: ConversationId,
+    before: number,
+    limitFor: (row: Conversation | undefined) => number,
+    skipped: SeqRange[] = [],
+  ) {
     return this.#run('read', async (tx) => {
       const row = await tx.conversations.get(id)
       const [messages, changes, outbox, isListSynced] = await Promise.all([
         newestMessages(tx, id, Math.min(before, (row?.last ?? 0) + 1), limitFor(row), skipped),
-        tx.changes.getAll(between(id, 0, Infinity), TIMELINE_CHANGES_MAX), readOutbox(tx), tx.meta.get('listSynced'),
+        tx.changes.getAll(between(id, 0, Infinity), TIMELINE_CHANGES_MAX),
+        readOutbox(tx),
+        tx.meta.get('listSynced'),
       ])
       const threads = await tx.threads.getAll(between(id, messages[0]?.seq ?? Infinity, before))
       return { row, messages, threads, changes, outbox, isListSynced }
@@ -128,10 +219,20 @@ export class Store {
   thread(id: ConversationId, root: number) {
     return this.#run('read', async (tx) => {
       const [rootMessage, indexed, outbox, isListSynced] = await Promise.all([
-        tx.messages.get(numbered(id, root)), tx.threads.get(numbered(id, root)), readOutbox(tx), tx.meta.get('listSynced'),
+        tx.messages.get(numbered(id, root)),
+        tx.threads.get(numbered(id, root)),
+        readOutbox(tx),
+        tx.meta.get('listSynced'),
       ])
-      const replies = await Promise.all(indexed?.replies.map((seq) => tx.messages.get(numbered(id, seq))) ?? [])
-      return { rootMessage, replies: replies.filter((reply) => reply !== undefined), outbox, isListSynced }
+      const replies = await Promise.all(
+        indexed?.replies.map((seq) => tx.messages.get(numbered(id, seq))) ?? [],
+      )
+      return {
+        rootMessage,
+        replies: replies.filter((reply) => reply !== undefined),
+        outbox,
+        isListSynced,
+      }
     })
   }
 
@@ -139,7 +240,9 @@ export class Store {
   async firstGap(id: ConversationId, from: number, before: number): Promise<SeqRange | undefined> {
     for (let first = from; first < before;) {
       const end = Math.min(before, first + CHUNK_ROWS)
-      for (const { seq } of await this.#run('read', (tx) => tx.messages.getAll(between(id, first, end)))) {
+      for (const { seq } of await this.#run('read', (tx) =>
+        tx.messages.getAll(between(id, first, end)),
+      )) {
         if (seq > first) return { first, last: seq - 1 }
         first += 1
       }
@@ -157,17 +260,24 @@ export class Store {
       const first = row?.encrypted ? Math.min(seq, (row.acknowledgedRead ?? 0) + 1) : seq
       if (first <= 1) return
       await forgetBefore(tx, id, first)
-      if (!backup?.pending && !backup?.backlogBefore) await tx.plaintexts.delete(between(id, 0, first))
+      if (!backup?.pending && !backup?.backlogBefore)
+        await tx.plaintexts.delete(between(id, 0, first))
     })
   }
 
   /** Returns a bounded number of stored messages below `before`, newest first; empty at the end. */
-  messageChunk(id: ConversationId, before: number): Promise<Message[]> { return this.#run('read', (tx) => messageChunk(tx, id, 0, before)) }
+  messageChunk(id: ConversationId, before: number): Promise<Message[]> {
+    return this.#run('read', (tx) => messageChunk(tx, id, 0, before))
+  }
 
   /** Returns the ranges that a confirmation of reading up to `seq` must exclude. */
-  unreadable(id: ConversationId, seq: number, me: string): Promise<SeqRange[]> { return this.#run('read', (tx) => unreadableRanges(tx, id, seq, me)) }
+  unreadable(id: ConversationId, seq: number, me: string): Promise<SeqRange[]> {
+    return this.#run('read', (tx) => unreadableRanges(tx, id, seq, me))
+  }
 
-  keys(): Promise<(StoredGroup | StoredIdentity)[]> { return this.#run('read', (tx) => tx.keys.getAll()) }
+  keys(): Promise<(StoredGroup | StoredIdentity)[]> {
+    return this.#run('read', (tx) => tx.keys.getAll())
+  }
 
   /** Marks a conversation for encryption: nothing queued from now on is sent as plaintext. */
   requestEncryption(id: ConversationId, peer: Peer): Promise<void> {
@@ -177,33 +287,55 @@ export class Store {
   /**
    * Call this after `outbox()`, so that it covers every message queued after an encryption request.
    */
-  async encryptionRequests(): Promise<EncryptionRequest[]> { return (await this.#run('read', (tx) => tx.meta.get('encryptionRequests'))) ?? [] }
+  async encryptionRequests(): Promise<EncryptionRequest[]> {
+    return (await this.#run('read', (tx) => tx.meta.get('encryptionRequests'))) ?? []
+  }
 
   /** Returns all queued messages and operations, in the order they were queued. */
-  outbox(): Promise<Outbox> { return this.#run('read', readOutbox) }
+  outbox(): Promise<Outbox> {
+    return this.#run('read', readOutbox)
+  }
 
   /**
    * Adds a message to the outbox and assigns its order number. Durable on return. Repeating a
    * pending message has no effect, and a failed one is replaced.
    */
-  enqueue(draft: Omit<OutgoingMessage, 'order' | 'place' | 'tried'>, { keepDraft = false } = {}): Promise<void> {
+  enqueue(
+    draft: Omit<OutgoingMessage, 'order' | 'place' | 'tried'>,
+    { keepDraft = false } = {},
+  ): Promise<void> {
     return this.#run('durable', async (tx) => {
       const pending = await tx.outbox.get(draft.id)
       if (pending && !pending.failed) {
         if (pending.conversation === draft.conversation && pending.text === draft.text) return
         throw invalid('messageId', 'is the id of another pending message')
       }
-      const row = (await tx.conversations.get(draft.conversation)) ?? newConversation(draft.conversation, draft.peer)
+      const row =
+        (await tx.conversations.get(draft.conversation)) ??
+        newConversation(draft.conversation, draft.peer)
       if (row.encrypted) requireWebCrypto() // It would wait for keys forever.
-      await tx.outbox.put({ ...draft, order: row.nextOrder, place: await nextPosition(tx), tried: false })
-      await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1, draft: keepDraft ? row.draft : '', at: Math.max(row.at, draft.at) })
+      await tx.outbox.put({
+        ...draft,
+        order: row.nextOrder,
+        place: await nextPosition(tx),
+        tried: false,
+      })
+      await tx.conversations.put({
+        ...row,
+        nextOrder: row.nextOrder + 1,
+        draft: keepDraft ? row.draft : '',
+        at: Math.max(row.at, draft.at),
+      })
     })
   }
 
   /** Queues an operation. In an encrypted conversation, an edit or a reaction is queued as a message. */
   enqueueOp(op: Omit<MessageOp, 'place'>): Promise<void> {
     return this.#run('durable', async (tx) => {
-      const [row, target] = await Promise.all([tx.conversations.get(op.conversation), tx.messages.get(numbered(op.conversation, op.seq))])
+      const [row, target] = await Promise.all([
+        tx.conversations.get(op.conversation),
+        tx.messages.get(numbered(op.conversation, op.seq)),
+      ])
       const isEncrypted = row?.encrypted || row?.encryptionRequested || target?.encryption
       if (row && isEncrypted && op.kind !== 'delete') await enqueueRelation(tx, row, op)
       else await tx.operations.put({ ...op, place: await nextPosition(tx) })
@@ -219,7 +351,12 @@ export class Store {
       const row = message && (await tx.conversations.get(message.conversation))
       if (!message?.failed || !row) return
       const { failed: _, sealed: __, ...again } = message
-      await tx.outbox.put({ ...again, tried: false, order: row.nextOrder, place: await nextPosition(tx) })
+      await tx.outbox.put({
+        ...again,
+        tried: false,
+        order: row.nextOrder,
+        place: await nextPosition(tx),
+      })
       await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1 })
     })
   }
@@ -245,35 +382,59 @@ export class Store {
       // The last one goes first, so that renumbering does not change the order numbers of the others.
       for (const { id, conversation, order, relation, tried } of messages.toReversed()) {
         if (!relation || tried) continue
-        const isObsolete = ops.some((op) => op.kind === 'delete' && op.conversation === conversation && op.seq === relation.seq)
-          || (await tx.messages.get(numbered(conversation, relation.seq)))?.deleted
-          || relation.seq < ((await tx.conversations.get(conversation))?.first ?? 1)
+        const isObsolete =
+          ops.some(
+            (op) =>
+              op.kind === 'delete' && op.conversation === conversation && op.seq === relation.seq,
+          ) ||
+          (await tx.messages.get(numbered(conversation, relation.seq)))?.deleted ||
+          relation.seq < ((await tx.conversations.get(conversation))?.first ?? 1)
         if (!isObsolete) continue
         await tx.outbox.delete(id)
         if (order > 0) await renumberOutbox(tx, conversation, order)
-        tx.updates.push({ type: 'settled', event: { id, problem: TARGET_DELETED, isOperation: true } })
+        tx.updates.push({
+          type: 'settled',
+          event: { id, problem: TARGET_DELETED, isOperation: true },
+        })
       }
       return tx.updates
     })
   }
 
   /** @internal Records what this device did to a conversation, ahead of the cluster's list. */
-  update(id: ConversationId, fields: Pick<Partial<Conversation>, ListFlag | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'>): Promise<void> {
+  update(
+    id: ConversationId,
+    fields: Pick<
+      Partial<Conversation>,
+      ListFlag | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'
+    >,
+  ): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
   }
 
   /** Records a group that this device created, ahead of the cluster's list. */
   addGroup(row: Conversation): Promise<void> {
-    return this.#run('write', async (tx) => tx.conversations.put(withListed((await tx.conversations.get(row.id)) ?? row, row)))
+    return this.#run('write', async (tx) =>
+      tx.conversations.put(withListed((await tx.conversations.get(row.id)) ?? row, row)),
+    )
   }
 
   /** Records this user's role, which was fetched after the change `asOf`, unless a later one is known. */
-  saveRole(id: ConversationId, { role, name, memberCount }: Pick<Group, 'role' | 'name' | 'memberCount'>, asOf: number): Promise<void> {
-    return this.#run('write', (tx) => updateConversation(tx, id, (old) => {
-      if (asOf < (old.roleAsOf ?? 0)) return old
-      // A head can arrive before its channel is in the list.
-      return { ...withRole(old, role, asOf), ...(!old.listed && { title: name || old.title, memberCount }) }
-    }))
+  saveRole(
+    id: ConversationId,
+    { role, name, memberCount }: Pick<Group, 'role' | 'name' | 'memberCount'>,
+    asOf: number,
+  ): Promise<void> {
+    return this.#run('write', (tx) =>
+      updateConversation(tx, id, (old) => {
+        if (asOf < (old.roleAsOf ?? 0)) return old
+        // A head can arrive before its channel is in the list.
+        return {
+          ...withRole(old, role, asOf),
+          ...(!old.listed && { title: name || old.title, memberCount }),
+        }
+      }),
+    )
   }
 
   async list<Name extends keyof MetaLists>(name: Name): Promise<MetaLists[Name]> {
@@ -281,9 +442,13 @@ export class Store {
   }
 
   /** Has no effect after the data was erased, so that a late response leaves nothing behind. */
-  updateList<Name extends keyof MetaLists>(name: Name, modify: (old: MetaLists[Name]) => MetaLists[Name]): Promise<void> {
+  updateList<Name extends keyof MetaLists>(
+    name: Name,
+    modify: (old: MetaLists[Name]) => MetaLists[Name],
+  ): Promise<void> {
     return this.#run('write', async (tx) => {
-      if (await tx.meta.get('owner')) await tx.meta.put<keyof MetaLists>(name, modify((await tx.meta.get(name)) ?? []))
+      if (await tx.meta.get('owner'))
+        await tx.meta.put<keyof MetaLists>(name, modify((await tx.meta.get(name)) ?? []))
     })
   }
 
@@ -296,7 +461,12 @@ export class Store {
 
   /** Saves the state of an attachment upload, so that any tab can resume it. */
   saveUploadState(id: string, at: number, upload: Upload): Promise<void> {
-    return this.#run('write', (tx) => updateOutgoing(tx, id, (old) => ({ ...old, files: old.files.map((file, other) => (other === at ? { ...file, upload } : file)) })))
+    return this.#run('write', (tx) =>
+      updateOutgoing(tx, id, (old) => ({
+        ...old,
+        files: old.files.map((file, other) => (other === at ? { ...file, upload } : file)),
+      })),
+    )
   }
 
   /** Records an uploaded attachment's URI and moves its bytes, if they are few, to the file cache. */
@@ -306,43 +476,71 @@ export class Store {
       const file = message?.files[at]
       if (!message || !file) return
       const { blob, upload: _, ...metadata } = file
-      if (blob && blob.size <= CACHED_FILE_BYTES_MAX && !this.storage.skipsFileCache) await cacheFile(tx, uri, blob, message.at)
+      if (blob && blob.size <= CACHED_FILE_BYTES_MAX && !this.storage.skipsFileCache)
+        await cacheFile(tx, uri, blob, message.at)
       message.files[at] = { ...metadata, uri }
       await tx.outbox.put(message)
     })
   }
 
-  async file(uri: string): Promise<Blob | undefined> { return (await this.#run('read', (tx) => tx.files.get(cacheKey(uri))))?.blob }
+  async file(uri: string): Promise<Blob | undefined> {
+    return (await this.#run('read', (tx) => tx.files.get(cacheKey(uri))))?.blob
+  }
 
   cacheFile(uri: string, blob: Blob, at: number): Promise<void> {
-    return this.#run('write', async (tx) => { if (!this.storage.skipsFileCache && (await tx.meta.get('owner'))) await cacheFile(tx, uri, blob, at) })
+    return this.#run('write', async (tx) => {
+      if (!this.storage.skipsFileCache && (await tx.meta.get('owner')))
+        await cacheFile(tx, uri, blob, at)
+    })
   }
 
   /**
    * Merges the cluster's conversation list. A group missing from a complete list is marked as left,
    * unless it is too recent to be listed. For `isStale`, see `record`.
    */
-  mergeList(all: Conversation[], complete: boolean, now: number, isStale = () => false): Promise<StoreUpdate[]> {
+  mergeList(
+    all: Conversation[],
+    complete: boolean,
+    now: number,
+    isStale = () => false,
+  ): Promise<StoreUpdate[]> {
     return this.#run('write', async (tx) => {
       const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
       const me = await tx.meta.get('owner')
       if (!me || isStale()) return []
       for (const row of all.map((listed) => this.#recent.applyToListed(listed))) {
         const old = local.get(row.id)
-        const listed = row.lastMessage && !row.lastMessage.encryption
-          ? hideUnexpectedPlaintext(row.lastMessage, (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined) : row.lastMessage
+        const listed =
+          row.lastMessage && !row.lastMessage.encryption
+            ? hideUnexpectedPlaintext(
+                row.lastMessage,
+                (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined,
+              )
+            : row.lastMessage
         // Applied changes, and those that a channel skips, are not sent again to correct an outdated copy.
         const mayBeStale = row.kind === 'channel' || row.changes < (old?.changes ?? 0)
         const lastMessage = listed && !mayBeStale ? await putMessage(tx, listed) : listed
         await expireBefore(tx, row.id, row.first)
-        let conversation = withListed(old ?? newConversation(row.id, row.peer), { ...row, lastMessage })
-        const needsCorrection = conversation.unread > 0 || (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
-        if (conversation.encrypted && needsCorrection) conversation = await withStoredMessages(tx, conversation, me)
+        let conversation = withListed(old ?? newConversation(row.id, row.peer), {
+          ...row,
+          lastMessage,
+        })
+        const needsCorrection =
+          conversation.unread > 0 ||
+          (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
+        if (conversation.encrypted && needsCorrection)
+          conversation = await withStoredMessages(tx, conversation, me)
         await tx.conversations.put(conversation)
-        if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
+        if (!old || old.left)
+          tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
         local.delete(row.id)
       }
-      const gone = complete ? [...local.values()].filter((row) => row.peer.kind === 'group' && Math.max(row.at, row.headAt ?? 0) < now - LIST_LAG_MS) : []
+      const gone = complete
+        ? [...local.values()].filter(
+            (row) =>
+              row.peer.kind === 'group' && Math.max(row.at, row.headAt ?? 0) < now - LIST_LAG_MS,
+          )
+        : []
       for (const row of gone) await applyLeft(tx, row.id)
       await tx.meta.put('listSynced', true)
       return tx.updates
@@ -354,50 +552,80 @@ export class Store {
    * Does nothing if `isStale` is true when the transaction runs, which in a frozen tab can be long after
    * the call. Another tab may have advanced the keys by then.
    */
-  record(entries: StoreRecord[], me: string, device: string, isStale = () => false): Promise<{ updates: StoreUpdate[]; rewritten: boolean }> {
+  record(
+    entries: StoreRecord[],
+    me: string,
+    device: string,
+    isStale = () => false,
+  ): Promise<{ updates: StoreUpdate[]; rewritten: boolean }> {
     // A refused message must stay refused after a power loss, or it would be sent after later ones.
-    return this.#run(entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write', async (tx) => {
-      if ((await tx.meta.get('owner')) !== me || isStale()) return { updates: [], rewritten: false }
-      const rewritten = new Set<ConversationId>()
-      for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten, this.#recent)
-      if (entries.some(({ type }) => type === 'stored' || type === 'failed')) await pruneEarlyChanges(tx)
-      for (const id of rewritten) {
-        this.#recent.forget(id)
-        const row = await tx.keys.get(id)
-        if (row && 'note' in row) await tx.keys.put(withoutHistory(row))
-      }
-      return { updates: tx.updates, rewritten: rewritten.size > 0 }
-    })
+    return this.#run(
+      entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write',
+      async (tx) => {
+        if ((await tx.meta.get('owner')) !== me || isStale())
+          return { updates: [], rewritten: false }
+        const rewritten = new Set<ConversationId>()
+        for (const entry of entries)
+          await applyRecord(tx, entry, me, device, rewritten, this.#recent)
+        if (entries.some(({ type }) => type === 'stored' || type === 'failed'))
+          await pruneEarlyChanges(tx)
+        for (const id of rewritten) {
+          this.#recent.forget(id)
+          const row = await tx.keys.get(id)
+          if (row && 'note' in row) await tx.keys.put(withoutHistory(row))
+        }
+        return { updates: tx.updates, rewritten: rewritten.size > 0 }
+      },
+    )
   }
 }
 
 async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promise<void> {
   await tx.files.put({ uri: cacheKey(uri), blob, at })
-  for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX)) await tx.files.delete(old.uri)
+  for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX))
+    await tx.files.delete(old.uri)
 }
 
 async function requestEncryption(tx: Tables, id: ConversationId, peer: Peer): Promise<void> {
   const row = (await tx.conversations.get(id)) ?? newConversation(id, peer)
   await tx.conversations.put({ ...row, encryptionRequested: true, encryptionStalled: false })
   const requests = (await tx.meta.get('encryptionRequests')) ?? []
-  await tx.meta.put('encryptionRequests', [...requests.filter((item) => item.id !== id), { id, peer }])
+  await tx.meta.put('encryptionRequests', [
+    ...requests.filter((item) => item.id !== id),
+    { id, peer },
+  ])
 }
 
 /** Returns the newest `limit` messages below `before` that are not in the ascending ranges `skipped`. */
-async function newestMessages(tx: Tables, id: ConversationId, before: number, limit: number, skipped: SeqRange[]): Promise<Message[]> {
+async function newestMessages(
+  tx: Tables,
+  id: ConversationId,
+  before: number,
+  limit: number,
+  skipped: SeqRange[],
+): Promise<Message[]> {
   const found: Message[] = []
   for (const { first, last } of [{ first: 0, last: -1 }, ...skipped].reverse()) {
-    if (last + 1 < before && found.length < limit) found.unshift(...(await newestBetween(tx, id, last + 1, before, limit - found.length)))
+    if (last + 1 < before && found.length < limit)
+      found.unshift(...(await newestBetween(tx, id, last + 1, before, limit - found.length)))
     before = Math.min(before, first)
   }
   return found
 }
 
 /** Only across a gap does this need a cursor, which takes a request for each message. */
-async function newestBetween(tx: Tables, id: ConversationId, first: number, before: number, limit: number): Promise<Message[]> {
+async function newestBetween(
+  tx: Tables,
+  id: ConversationId,
+  first: number,
+  before: number,
+  limit: number,
+): Promise<Message[]> {
   const from = Math.max(first, before - limit)
   const newest = await tx.messages.getAll(between(id, from, before))
-  return newest.length < limit && first < from ? [...(await tx.messages.getAll(between(id, first, from), limit - newest.length)), ...newest] : newest
+  return newest.length < limit && first < from
+    ? [...(await tx.messages.getAll(between(id, first, from), limit - newest.length)), ...newest]
+    : newest
 }
 
 async function readOutbox(tx: Tables): Promise<Outbox> {
@@ -412,25 +640,55 @@ async function nextPosition(tx: Tables): Promise<number> {
   return place
 }
 
-async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: string, rewritten: Set<ConversationId>, recent: RecentChanges): Promise<void> {
+async function applyRecord(
+  tx: Tables,
+  entry: StoreRecord,
+  me: string,
+  device: string,
+  rewritten: Set<ConversationId>,
+  recent: RecentChanges,
+): Promise<void> {
   switch (entry.type) {
-    case 'messages': return applyMessages(tx, entry, me, device, rewritten)
-    case 'changes': for (const change of entry.changes) await applyChange(tx, change, me, recent); return
-    case 'heads': for (const head of entry.heads) await applyHead(tx, head, entry.at); return
-    case 'stored': return applyStored(tx, entry, me)
-    case 'tried': return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
-    case 'failed': return applyFailed(tx, entry)
-    case 'unnumbered': return updateOutgoing(tx, entry.id, (old) => ({ ...old, order: 0 }))
-    case 'encrypted': return updateOutgoing(tx, entry.id, (old) => ({ ...old, sealed: entry.sealed }))
-    case 'ciphertextRefused': return updateOutgoing(tx, entry.id, ({ sealed: _, ...old }) => ({ ...old, tried: false }))
-    case 'encryptionStalled': return updateConversation(tx, entry.conversation, (old) => ({ ...old, encryptionStalled: true }))
-    case 'keys': for (const row of entry.rows) await applyKeys(tx, row, entry.unapproved?.get(row.id)); return
-    case 'renumber': return renumberOutbox(tx, entry.conversation, entry.next)
-    case 'opCompleted': return applyOpCompleted(tx, entry)
-    case 'resume': return tx.meta.put('resume', entry.token)
-    case 'read': return applyRead(tx, entry, me)
-    case 'left': return applyLeft(tx, entry.conversation)
-    case 'status': return applyStatus(tx, entry)
+    case 'messages':
+      return applyMessages(tx, entry, me, device, rewritten)
+    case 'changes':
+      for (const change of entry.changes) await applyChange(tx, change, me, recent)
+      return
+    case 'heads':
+      for (const head of entry.heads) await applyHead(tx, head, entry.at)
+      return
+    case 'stored':
+      return applyStored(tx, entry, me)
+    case 'tried':
+      return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
+    case 'failed':
+      return applyFailed(tx, entry)
+    case 'unnumbered':
+      return updateOutgoing(tx, entry.id, (old) => ({ ...old, order: 0 }))
+    case 'encrypted':
+      return updateOutgoing(tx, entry.id, (old) => ({ ...old, sealed: entry.sealed }))
+    case 'ciphertextRefused':
+      return updateOutgoing(tx, entry.id, ({ sealed: _, ...old }) => ({ ...old, tried: false }))
+    case 'encryptionStalled':
+      return updateConversation(tx, entry.conversation, (old) => ({
+        ...old,
+        encryptionStalled: true,
+      }))
+    case 'keys':
+      for (const row of entry.rows) await applyKeys(tx, row, entry.unapproved?.get(row.id))
+      return
+    case 'renumber':
+      return renumberOutbox(tx, entry.conversation, entry.next)
+    case 'opCompleted':
+      return applyOpCompleted(tx, entry)
+    case 'resume':
+      return tx.meta.put('resume', entry.token)
+    case 'read':
+      return applyRead(tx, entry, me)
+    case 'left':
+      return applyLeft(tx, entry.conversation)
+    case 'status':
+      return applyStatus(tx, entry)
   }
 }
 
@@ -441,19 +699,36 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
 async function applyHead(tx: Tables, head: ChannelHead, now: number): Promise<void> {
   const old = await tx.conversations.get(head.conversation)
   if (head.lastChange !== old?.changes) await forgetBefore(tx, head.conversation, Infinity)
-  const conversation = withHead(old ?? newConversation(head.conversation, group(head.group)), head, now)
+  const conversation = withHead(
+    old ?? newConversation(head.conversation, group(head.group)),
+    head,
+    now,
+  )
   await tx.conversations.put(conversation)
-  if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
+  if (!old || old.left)
+    tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
 }
 
-async function applyFailed(tx: Tables, { id, problem }: Extract<StoreRecord, { type: 'failed' }>): Promise<void> {
+async function applyFailed(
+  tx: Tables,
+  { id, problem }: Extract<StoreRecord, { type: 'failed' }>,
+): Promise<void> {
   const message = await tx.outbox.get(id)
-  tx.updates.push({ type: 'settled', event: { id, problem, ...(message?.relation && { isOperation: true }) } })
+  tx.updates.push({
+    type: 'settled',
+    event: { id, problem, ...(message?.relation && { isOperation: true }) },
+  })
   if (!message) return
   if (message.relation) return tx.outbox.delete(id) // Like any refused operation, it is not kept for a retry.
   await tx.outbox.put({ ...message, failed: problem })
   // Leaving and joining again resets a role without a change.
-  if (problem.code === 'posting_not_allowed') await updateConversation(tx, message.conversation, (old) => ({ ...old, canPost: false, role: undefined, roleAsOf: undefined }))
+  if (problem.code === 'posting_not_allowed')
+    await updateConversation(tx, message.conversation, (old) => ({
+      ...old,
+      canPost: false,
+      role: undefined,
+      roleAsOf: undefined,
+    }))
 }
 
 async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
@@ -464,37 +739,88 @@ async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
   tx.updates.push({ type: 'conversation', event: { type: 'left', conversation } })
 }
 
-async function applyStatus(tx: Tables, entry: Extract<StoreRecord, { type: 'status' }>): Promise<void> {
+async function applyStatus(
+  tx: Tables,
+  entry: Extract<StoreRecord, { type: 'status' }>,
+): Promise<void> {
   const row = await tx.conversations.get(entry.conversation)
   if (!row) return
-  const [delivered, read] = [Math.max(row.deliveredToAll, entry.delivered), Math.max(row.readByAll, entry.read)]
+  const [delivered, read] = [
+    Math.max(row.deliveredToAll, entry.delivered),
+    Math.max(row.readByAll, entry.read),
+  ]
   // The ranges belong to their read cursor, so those of a late status are out of date.
   const unreadable = entry.read === read ? entry.unreadable : (row.unreadable ?? [])
-  if (delivered === row.deliveredToAll && read === row.readByAll && JSON.stringify(unreadable) === JSON.stringify(row.unreadable ?? [])) return
+  if (
+    delivered === row.deliveredToAll &&
+    read === row.readByAll &&
+    JSON.stringify(unreadable) === JSON.stringify(row.unreadable ?? [])
+  )
+    return
   await tx.conversations.put({ ...row, deliveredToAll: delivered, readByAll: read, unreadable })
   tx.updates.push({ type: 'receipt', event: { conversation: row.id, delivered, read, unreadable } })
 }
 
-async function applyRead(tx: Tables, { conversation, seq, acknowledged }: Extract<StoreRecord, { type: 'read' }>, me: string): Promise<void> {
+async function applyRead(
+  tx: Tables,
+  { conversation, seq, acknowledged }: Extract<StoreRecord, { type: 'read' }>,
+  me: string,
+): Promise<void> {
   const old = await tx.conversations.get(conversation)
   if (!old) return
   // Own and deleted messages lie among the unread ones, so only counting gives the rest.
   const isPartial = old.read < seq && seq < old.last
-  const passed = isPartial ? await tx.messages.getAll(between(conversation, Math.max(old.read, seq - COUNTED_MAX) + 1, seq + 1)) : []
+  const passed = isPartial
+    ? await tx.messages.getAll(
+        between(conversation, Math.max(old.read, seq - COUNTED_MAX) + 1, seq + 1),
+      )
+    : []
   const advanced = withRead(old, seq, passed.filter((message) => isUnread(old, message, me)).length)
-  const row = { ...advanced, ...(acknowledged && { acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, seq) }) }
-  await tx.conversations.put(row.encrypted && row.unread > 0 && row.read > old.read ? await withStoredMessages(tx, row, me) : row)
+  const row = {
+    ...advanced,
+    ...(acknowledged && { acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, seq) }),
+  }
+  await tx.conversations.put(
+    row.encrypted && row.unread > 0 && row.read > old.read
+      ? await withStoredMessages(tx, row, me)
+      : row,
+  )
 }
 
 /** Queues an edit or a reaction as an encrypted message. Throws if the other members would ignore it. */
-async function enqueueRelation(tx: Tables, row: Conversation, op: Omit<MessageOp, 'place'>): Promise<void> {
-  const relation = toRelation(op, await tx.messages.get(numbered(row.id, op.seq)), (await tx.meta.get('owner')) ?? '')
-  const message = { id: op.id, conversation: row.id, peer: row.peer, text: op.text, replyTo: 0, files: [], at: Date.now(), relation }
-  await tx.outbox.put({ ...message, order: row.nextOrder, place: await nextPosition(tx), tried: false })
+async function enqueueRelation(
+  tx: Tables,
+  row: Conversation,
+  op: Omit<MessageOp, 'place'>,
+): Promise<void> {
+  const relation = toRelation(
+    op,
+    await tx.messages.get(numbered(row.id, op.seq)),
+    (await tx.meta.get('owner')) ?? '',
+  )
+  const message = {
+    id: op.id,
+    conversation: row.id,
+    peer: row.peer,
+    text: op.text,
+    replyTo: 0,
+    files: [],
+    at: Date.now(),
+    relation,
+  }
+  await tx.outbox.put({
+    ...message,
+    order: row.nextOrder,
+    place: await nextPosition(tx),
+    tried: false,
+  })
   await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1 })
 }
 
-async function applyOpCompleted(tx: Tables, { id, problem }: Extract<StoreRecord, { type: 'opCompleted' }>): Promise<void> {
+async function applyOpCompleted(
+  tx: Tables,
+  { id, problem }: Extract<StoreRecord, { type: 'opCompleted' }>,
+): Promise<void> {
   const op = await tx.operations.get(id)
   await tx.operations.delete(id)
   const row = op && (await tx.conversations.get(op.conversation))
@@ -510,25 +836,46 @@ async function applyOpCompleted(tx: Tables, { id, problem }: Extract<StoreRecord
   tx.updates.push({ type: 'settled', event: { id, problem, isOperation: true } })
 }
 
-async function updateConversation(tx: Tables, id: ConversationId, modify: (old: Conversation) => Conversation): Promise<void> {
+async function updateConversation(
+  tx: Tables,
+  id: ConversationId,
+  modify: (old: Conversation) => Conversation,
+): Promise<void> {
   const row = await tx.conversations.get(id)
   if (row) await tx.conversations.put(modify(row))
 }
 
-async function updateOutgoing(tx: Tables, id: string, modify: (old: OutgoingMessage) => OutgoingMessage): Promise<void> {
+async function updateOutgoing(
+  tx: Tables,
+  id: string,
+  modify: (old: OutgoingMessage) => OutgoingMessage,
+): Promise<void> {
   const message = await tx.outbox.get(id)
   if (message) await tx.outbox.put(modify(message))
 }
 
-async function applyKeys(tx: Tables, row: StoredGroup | StoredIdentity, unapproved: UnapprovedDevice[] | undefined): Promise<void> {
+async function applyKeys(
+  tx: Tables,
+  row: StoredGroup | StoredIdentity,
+  unapproved: UnapprovedDevice[] | undefined,
+): Promise<void> {
   await tx.keys.put(row)
   if ('note' in row) await refreshWarnings(tx, row, unapproved)
   const membership = 'note' in row ? row.note[MEMBERSHIP] : 'unknown'
-  if (membership === 'inside' || membership === 'outside') await updateConversation(tx, row.id, (old) => (old.encrypted && !old.encryptionStalled ? old : { ...old, encrypted: true, encryptionStalled: false }))
+  if (membership === 'inside' || membership === 'outside')
+    await updateConversation(tx, row.id, (old) =>
+      old.encrypted && !old.encryptionStalled
+        ? old
+        : { ...old, encrypted: true, encryptionStalled: false },
+    )
 }
 
 async function applyMessages(
-  tx: Tables, { messages, page }: Extract<StoreRecord, { type: 'messages' }>, me: string, device: string, rewritten: Set<ConversationId>,
+  tx: Tables,
+  { messages, page }: Extract<StoreRecord, { type: 'messages' }>,
+  me: string,
+  device: string,
+  rewritten: Set<ConversationId>,
 ): Promise<void> {
   // A page reflects every acknowledged write. If it ends before the local history, the cluster has
   // lost those messages.
@@ -555,28 +902,49 @@ async function applyMessages(
     if (stored.relation || (stored.encryption && stored.seq <= (old?.last ?? 0))) inexact.add(id)
     if (!old) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation: row } })
     // The list or a page may have stored the message first, so only this cursor shows a redelivery.
-    if (page || message.seq <= (row.announced ?? 0) || (message.sender === me && message.device === device)) continue
+    if (
+      page ||
+      message.seq <= (row.announced ?? 0) ||
+      (message.sender === me && message.device === device)
+    )
+      continue
     row.announced = message.seq
-    if (!isControl(stored)) tx.updates.push({ type: 'message', event: { message: stored, own: stored.sender === me } })
+    if (!isControl(stored))
+      tx.updates.push({ type: 'message', event: { message: stored, own: stored.sender === me } })
   }
-  for (const row of rows.values()) await tx.conversations.put(inexact.has(row.id) ? await withStoredMessages(tx, row, me) : row)
+  for (const row of rows.values())
+    await tx.conversations.put(inexact.has(row.id) ? await withStoredMessages(tx, row, me) : row)
   if (!page) return
   await expireBefore(tx, page.conversation, page.expired + 1)
   // An empty page means that there are no earlier messages.
   const first = messages.length === 0 ? page.before : page.expired + 1
-  await updateConversation(tx, page.conversation, (old) => ({ ...old, first: Math.max(old.first, Math.min(first, old.last + 1)) }))
+  await updateConversation(tx, page.conversation, (old) => ({
+    ...old,
+    first: Math.max(old.first, Math.min(first, old.last + 1)),
+  }))
 }
 
 /** Applies to a page the changes that arrived while it was in flight. */
-async function withOvertakingChanges(tx: Tables, messages: Message[], changes: Change[]): Promise<Message[]> {
+async function withOvertakingChanges(
+  tx: Tables,
+  messages: Message[],
+  changes: Change[],
+): Promise<Message[]> {
   const last = changes.at(-1)
   // Changes below the cursor are redeliveries. The page is newer than they are, so they could only undo later ones.
-  if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0)) return messages
-  return messages.map((message) => changes.filter((change) => mayChange(change, message)).reduce(withChange, message))
+  if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0))
+    return messages
+  return messages.map((message) =>
+    changes.filter((change) => mayChange(change, message)).reduce(withChange, message),
+  )
 }
 
 /** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
-async function discardHistory(tx: Tables, id: ConversationId, known: Set<ConversationId>): Promise<void> {
+async function discardHistory(
+  tx: Tables,
+  id: ConversationId,
+  known: Set<ConversationId>,
+): Promise<void> {
   known.add(id)
   const row = await tx.conversations.get(id)
   // A node must not be able to turn encryption off by claiming that it lost the history.
@@ -587,7 +955,12 @@ async function discardHistory(tx: Tables, id: ConversationId, known: Set<Convers
   await updateConversation(tx, id, resetConversation)
 }
 
-async function applyChange(tx: Tables, change: Change, me: string, recent: RecentChanges): Promise<void> {
+async function applyChange(
+  tx: Tables,
+  change: Change,
+  me: string,
+  recent: RecentChanges,
+): Promise<void> {
   const { conversation, what } = change
   const row = await tx.conversations.get(conversation)
   if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
@@ -599,19 +972,30 @@ async function applyChange(tx: Tables, change: Change, me: string, recent: Recen
     const now = old && withChange(old, change)
     const event = { conversation, seq: what.seq, by: change.by, message: now }
     if (what.kind === 'deleted' && !old?.relation) tx.updates.push({ type: 'deleted', event })
-    else if (what.kind === 'reacted') tx.updates.push({ type: 'reaction', event: { ...event, reaction: what.text } })
+    else if (what.kind === 'reacted')
+      tx.updates.push({ type: 'reaction', event: { ...event, reaction: what.text } })
     else if (what.kind === 'edited') {
       const text = what.text ?? (now === old ? undefined : now?.text)
       if (text !== undefined) tx.updates.push({ type: 'updated', event: { ...event, text } })
     }
     if (now && now !== old) {
       await tx.messages.put(now)
-      await updateConversation(tx, conversation, (row) => (row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row))
+      await updateConversation(tx, conversation, (row) =>
+        row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row,
+      )
       if (row && now.deleted && isUnread(row, old, me)) {
         // The cluster's list may already reflect the deletion, so stored messages are a lower bound. Some of
         // them may predate this user's joining, so they never raise the count. The next list corrects a large one.
-        const stored = row.unread > CHUNK_ROWS ? [] : await tx.messages.getAll(between(conversation, Math.max(row.read, row.last - CHUNK_ROWS), Infinity))
-        const unread = Math.max(row.unread - 1, Math.min(row.unread, stored.filter((message) => isUnread(row, message, me)).length))
+        const stored =
+          row.unread > CHUNK_ROWS
+            ? []
+            : await tx.messages.getAll(
+                between(conversation, Math.max(row.read, row.last - CHUNK_ROWS), Infinity),
+              )
+        const unread = Math.max(
+          row.unread - 1,
+          Math.min(row.unread, stored.filter((message) => isUnread(row, message, me)).length),
+        )
         await updateConversation(tx, conversation, (row) => ({ ...row, unread }))
       }
     } else if (!old && row?.lastMessage?.seq === what.seq) {
@@ -624,45 +1008,82 @@ async function applyChange(tx: Tables, change: Change, me: string, recent: Recen
     if (row) {
       const changed = withGroupChange(row, change, me)
       // A group's title is updated from the list.
-      await tx.conversations.put(row.kind === 'channel' ? changed : { ...changed, title: row.title })
-      tx.updates.push({ type: 'conversation', event: { type: 'changed', conversation: changed, change } })
+      await tx.conversations.put(
+        row.kind === 'channel' ? changed : { ...changed, title: row.title },
+      )
+      tx.updates.push({
+        type: 'conversation',
+        event: { type: 'changed', conversation: changed, change },
+      })
     }
   }
   await advanceChanges(tx, change)
 }
 
 function advanceChanges(tx: Tables, { conversation, number }: Change): Promise<void> {
-  return updateConversation(tx, conversation, (row) => ({ ...row, changes: Math.max(row.changes, number) }))
+  return updateConversation(tx, conversation, (row) => ({
+    ...row,
+    changes: Math.max(row.changes, number),
+  }))
 }
 
 function withGroupChange(old: Conversation, { what, number }: Change, me: string): Conversation {
   if (what.kind === 'renamed') return { ...old, title: what.name }
   if (what.kind === 'retention') return { ...old, retention: what.seconds || undefined }
-  return what.kind === 'role' && what.member === me ? withRole(old, ROLES[what.role] ?? 'member', number) : old
+  return what.kind === 'role' && what.member === me
+    ? withRole(old, ROLES[what.role] ?? 'member', number)
+    : old
 }
 
-async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string): Promise<void> {
+async function applyStored(
+  tx: Tables,
+  entry: Extract<StoreRecord, { type: 'stored' }>,
+  me: string,
+): Promise<void> {
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
   // A copy of the message, or only its changes, can arrive before its acknowledgement.
-  const [original, copy] = [toStoredMessage(sent, me, entry.seq, entry.at), await tx.messages.get(numbered(sent.conversation, entry.seq))]
-  const message = copy ? { ...original, reactions: copy.reactions } : await withEarlyChanges(tx, original)
+  const [original, copy] = [
+    toStoredMessage(sent, me, entry.seq, entry.at),
+    await tx.messages.get(numbered(sent.conversation, entry.seq)),
+  ]
+  const message = copy
+    ? { ...original, reactions: copy.reactions }
+    : await withEarlyChanges(tx, original)
   // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
-  const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
-  const stored = mayBeStale ? message : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })
-  tx.updates.push({ type: 'settled', event: sent.relation ? { id: entry.id, isOperation: true } : { id: entry.id, message: stored } })
-  if (!mayBeStale) await updateConversation(tx, sent.conversation, (row) => withMessage(row, stored, me))
+  const mayBeStale =
+    entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
+  const stored = mayBeStale
+    ? message
+    : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })
+  tx.updates.push({
+    type: 'settled',
+    event: sent.relation ? { id: entry.id, isOperation: true } : { id: entry.id, message: stored },
+  })
+  if (!mayBeStale)
+    await updateConversation(tx, sent.conversation, (row) => withMessage(row, stored, me))
   if (sent.relation) await refreshConversation(tx, sent.conversation, me)
   if (sent.order === 0) await renumberOutbox(tx, sent.conversation, entry.order + 1, 1)
 }
 
 /** Renumbers a conversation's queued messages with order `from` or higher, starting at `next`. */
-async function renumberOutbox(tx: Tables, conversation: ConversationId, next: number, from = next): Promise<void> {
+async function renumberOutbox(
+  tx: Tables,
+  conversation: ConversationId,
+  next: number,
+  from = next,
+): Promise<void> {
   const all = await tx.outbox.getAll()
-  const renumbered = renumber(all.filter((item) => item.conversation === conversation && item.order >= from), next)
+  const renumbered = renumber(
+    all.filter((item) => item.conversation === conversation && item.order >= from),
+    next,
+  )
   for (const item of renumbered) await tx.outbox.put(item)
-  await updateConversation(tx, conversation, (row) => ({ ...row, nextOrder: next + renumbered.length }))
+  await updateConversation(tx, conversation, (row) => ({
+    ...row,
+    nextOrder: next + renumbered.length,
+  }))
 }
 
 /**
@@ -671,14 +1092,23 @@ async function renumberOutbox(tx: Tables, conversation: ConversationId, next: nu
  */
 async function adoptOutbox(tx: Tables): Promise<void> {
   for (const row of await tx.conversations.getAll()) {
-    const waiting = (await tx.outbox.getAll()).filter((item) => item.conversation === row.id && !item.failed)
+    const waiting = (await tx.outbox.getAll()).filter(
+      (item) => item.conversation === row.id && !item.failed,
+    )
     const attempted = waiting.filter((item) => item.tried && !item.relation)
     for (const item of attempted) await tx.outbox.put({ ...item, failed: UNKNOWN_OUTCOME })
-    const unattempted = renumber(waiting.filter((item) => !attempted.includes(item)), 1)
+    const unattempted = renumber(
+      waiting.filter((item) => !attempted.includes(item)),
+      1,
+    )
     for (const { sealed: _, ...item } of unattempted) await tx.outbox.put({ ...item, tried: false })
     await tx.conversations.put({ ...row, nextOrder: unattempted.length + 1, pausedBy: undefined })
   }
 }
 
 const TARGET_DELETED = localProblem('message_deleted', 'The message was deleted.')
-const UNKNOWN_OUTCOME = localProblem('unknown_outcome', 'You were signed out while this was being sent. It may have arrived.', { unknown: true })
+const UNKNOWN_OUTCOME = localProblem(
+  'unknown_outcome',
+  'You were signed out while this was being sent. It may have arrived.',
+  { unknown: true },
+)

@@ -11,7 +11,13 @@ import type { ProfileRow } from './profiles/store.js'
 import type { Change, Conversation, Message, MessageOp, OutgoingMessage } from './records.js'
 import type { StoredRelation } from './relations.js'
 import { preloading, type PreloadingTransaction } from './storage/preloading.js'
-import { TABLES, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
+import {
+  TABLES,
+  type KeyRange,
+  type Table,
+  type Transaction,
+  type TransactionMode,
+} from './storage/storage.js'
 import type { StoredThread } from './thread-index.js'
 import type { ClientEvents } from './types.js'
 import type { Approval } from './verification/store.js'
@@ -21,25 +27,45 @@ import type { Contact } from './verification/trust.js'
  * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
  * local clock. `refresh` is empty for an issuer's token.
  */
-export interface Session { user: string; device: string; access: string; refresh: string; renewAt: number }
+export interface Session {
+  user: string
+  device: string
+  access: string
+  refresh: string
+  renewAt: number
+}
 
 type StoredEventType = 'message' | 'updated' | 'deleted' | 'reaction' | 'receipt' | 'conversation'
 
 /** What a write changed: a public event, or the cluster's response to a message or operation. */
 export type StoreUpdate =
   | { [Type in StoredEventType]: { type: Type; event: ClientEvents[Type] } }[StoredEventType]
-  | { type: 'settled'; event: { id: string; message?: Message; problem?: Problem | undefined; isOperation?: boolean } }
+  | {
+      type: 'settled'
+      event: { id: string; message?: Message; problem?: Problem | undefined; isOperation?: boolean }
+    }
 
-export interface EncryptionRequest { id: ConversationId; peer: Peer }
+export interface EncryptionRequest {
+  id: ConversationId
+  peer: Peer
+}
 
 /** Names a message. */
-export interface Position { conversation: ConversationId; seq: number }
+export interface Position {
+  conversation: ConversationId
+  seq: number
+}
 
 /**
  * The encoded body of an encrypted message, which this device decrypted, sent or restored.
  * `backedUpTo` is the id of the key backup that is known to have it.
  */
-export interface Plaintext extends Position { sender: string; messageId: string; body: Uint8Array; backedUpTo?: string }
+export interface Plaintext extends Position {
+  sender: string
+  messageId: string
+  body: Uint8Array
+  backedUpTo?: string
+}
 
 /** The rows of the table `meta` that are short lists. */
 export interface MetaLists {
@@ -73,33 +99,49 @@ export const ALL_KEYS: KeyRange = { from: '', to: '\uffff' }
 export const CHUNK_ROWS = 200
 
 /** Returns the key of a message or change. Keys sort like their numbers, and Infinity sorts last. */
-export function numbered(id: string, number: number): string { return `${id}/${number === Infinity ? '~' : String(number).padStart(16, '0')}` }
+export function numbered(id: string, number: number): string {
+  return `${id}/${number === Infinity ? '~' : String(number).padStart(16, '0')}`
+}
 
 /** The keys from `from` up to, but not including, `to`. */
-export function between(id: string, from: number, to: number): KeyRange { return { from: numbered(id, from), to: numbered(id, to) } }
+export function between(id: string, from: number, to: number): KeyRange {
+  return { from: numbered(id, from), to: numbered(id, to) }
+}
 
-export function keyOf({ conversation, seq }: Position): string { return numbered(conversation, seq) }
+export function keyOf({ conversation, seq }: Position): string {
+  return numbered(conversation, seq)
+}
 
 /**
  * Returns a cached file's key. It includes the decryption key,
  * so that a message that names an asset with a wrong one cannot replace its contents.
  */
-export function cacheKey(uri: string): string { return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {}) }
+export function cacheKey(uri: string): string {
+  return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {})
+}
 
-function boundPreview(row: Conversation): Conversation { return row.lastMessage ? { ...row, lastMessage: boundContent(row.lastMessage) } : row }
+function boundPreview(row: Conversation): Conversation {
+  return row.lastMessage ? { ...row, lastMessage: boundContent(row.lastMessage) } : row
+}
 
 /**
  * `bound` limits a sender's content. A row passes it when it is written, and is stored with the field
  * `isBounded`. A row of version 0.1 lacks that, and passes it whenever it is read.
  */
-function openTable<Row>(tx: PreloadingTransaction, name: Table, keyOfRow: (row: Row) => string, bound?: (row: Row) => Row) {
+function openTable<Row>(
+  tx: PreloadingTransaction,
+  name: Table,
+  keyOfRow: (row: Row) => string,
+  bound?: (row: Row) => Row,
+) {
   const toStored = (row: Row) => (bound ? { ...bound(row), isBounded: true } : row)
   const fromStored = (stored: unknown): Row => {
     if (!bound || !stored) return stored as Row
     const { isBounded, ...row } = stored as { isBounded?: true }
     return isBounded ? (row as Row) : bound(row as Row)
   }
-  const getAll = async (range = ALL_KEYS, limit?: number) => (await tx.scan(name, range, limit)).map(fromStored)
+  const getAll = async (range = ALL_KEYS, limit?: number) =>
+    (await tx.scan(name, range, limit)).map(fromStored)
   return {
     getAll,
     get: async (key: string): Promise<Row | undefined> => fromStored(await tx.get(name, key)),
@@ -108,7 +150,10 @@ function openTable<Row>(tx: PreloadingTransaction, name: Table, keyOfRow: (row: 
     put: (row: Row) => tx.put(name, keyOfRow(row), toStored(row)),
     delete: (keys: string | KeyRange) => tx.delete(name, keys),
     /** Visits the rows of a range from the highest key down. `visit` may change or delete them. */
-    async forEach({ from, to }: KeyRange, visit: (row: Row) => Promise<void> | void): Promise<void> {
+    async forEach(
+      { from, to }: KeyRange,
+      visit: (row: Row) => Promise<void> | void,
+    ): Promise<void> {
       for (;;) {
         const rows = await getAll({ from, to }, CHUNK_ROWS)
         for (const row of rows.toReversed()) await visit(row)
@@ -140,12 +185,15 @@ export function openTables(transaction: Transaction) {
     backupQueue: openTable<QueuedEntry>(tx, 'backupQueue', (row) => `${row.action} ${row.id}`),
     profiles: openTable<ProfileRow>(tx, 'profiles', (row) => row.userId),
     meta: {
-      get: <Key extends keyof Meta>(key: Key) => tx.get('meta', key) as Promise<Meta[Key] | undefined>,
+      get: <Key extends keyof Meta>(key: Key) =>
+        tx.get('meta', key) as Promise<Meta[Key] | undefined>,
       put: <Key extends keyof Meta>(key: Key, value: Meta[Key]) => tx.put('meta', key, value),
       preload: (key: keyof Meta) => tx.preload('meta', { from: key, to: `${key}\0` }, () => key),
       delete: (key: keyof Meta) => tx.delete('meta', key),
     },
-    async clear() { for (const name of TABLES) await tx.delete(name, ALL_KEYS) },
+    async clear() {
+      for (const name of TABLES) await tx.delete(name, ALL_KEYS)
+    },
     updates: [] as StoreUpdate[],
     /** Caches the highest sequence number that a relation targets, by conversation. */
     lastTargets: new Map<ConversationId, number>(),
@@ -154,13 +202,25 @@ export function openTables(transaction: Transaction) {
 export type Tables = ReturnType<typeof openTables>
 
 /** Runs `body` in one transaction. */
-export type RunTransaction = <T>(mode: TransactionMode, body: (tx: Tables) => Promise<T>) => Promise<T>
+export type RunTransaction = <T>(
+  mode: TransactionMode,
+  body: (tx: Tables) => Promise<T>,
+) => Promise<T>
 
 /**
  * Returns the next chunk of a conversation's stored messages from `from` and below `before`, newest
  * first; empty at the end. It reads a range of keys, which is much faster than a cursor.
  */
-export async function messageChunk(tx: Tables, id: ConversationId, from: number, before: number): Promise<Message[]> {
+export async function messageChunk(
+  tx: Tables,
+  id: ConversationId,
+  from: number,
+  before: number,
+): Promise<Message[]> {
   const [newest] = await tx.messages.getAll(between(id, from, before), 1)
-  return newest ? (await tx.messages.getAll(between(id, Math.max(from, newest.seq - CHUNK_ROWS + 1), before))).reverse() : []
+  return newest
+    ? (
+        await tx.messages.getAll(between(id, Math.max(from, newest.seq - CHUNK_ROWS + 1), before))
+      ).reverse()
+    : []
 }

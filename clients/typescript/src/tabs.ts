@@ -19,7 +19,11 @@ export type TabEvent =
   | { kind: 'profile'; userId: string }
 
 /** What a tab asks of the leader. */
-type LeaderRequest = { request: CoreEvent } | { outboxChanged: true } | { probe: true } | { tab: string; watch: string[] }
+type LeaderRequest =
+  | { request: CoreEvent }
+  | { outboxChanged: true }
+  | { probe: true }
+  | { tab: string; watch: string[] }
 type TabMessage = LeaderRequest | { leading: true } | { event: TabEvent }
 
 /** How long to wait for the leader's reply. Browsers throttle background tabs to once a second. */
@@ -28,7 +32,9 @@ const LEADER_TIMEOUT_MS = 3_000
 export const WATCHED_USERS_MAX = 500
 
 /** Whether this runtime can coordinate tabs. A page that is not a secure context cannot. */
-export function canShare(): boolean { return typeof document !== 'undefined' && typeof navigator !== 'undefined' && !!navigator.locks }
+export function canShare(): boolean {
+  return typeof document !== 'undefined' && typeof navigator !== 'undefined' && !!navigator.locks
+}
 
 const isHidden = () => typeof document !== 'undefined' && document.hidden
 
@@ -50,7 +56,10 @@ export class Tabs {
   /** The users whose presence each tab watches, the latest request last. */
   readonly #watched = new Map<string, string[]>()
 
-  constructor(sharedName: string | undefined, private readonly onEvent: (event: TabEvent) => void) {
+  constructor(
+    sharedName: string | undefined,
+    private readonly onEvent: (event: TabEvent) => void,
+  ) {
     this.#name = canShare() ? sharedName : undefined
     this.#foreground = new Foreground(this.#name)
     if (this.#name !== undefined) {
@@ -60,7 +69,13 @@ export class Tabs {
     if (typeof document === 'undefined') return
     const { signal } = this.#listening
     addEventListener('online', () => this.retryNow(), { signal })
-    document.addEventListener('visibilitychange', () => { if (!isHidden()) this.retryNow() }, { signal })
+    document.addEventListener(
+      'visibilitychange',
+      () => {
+        if (!isHidden()) this.retryNow()
+      },
+      { signal },
+    )
     if (this.#name === undefined) return
     document.addEventListener('freeze', () => this.#release?.({ isFreezing: true }), { signal })
     document.addEventListener('resume', () => this.elect(this.#createEngine), { signal })
@@ -78,18 +93,25 @@ export class Tabs {
 
   /** Runs `body` while no other tab, and no other call, runs one. */
   exclusively<T>(body: () => Promise<T>): Promise<T> {
-    if (this.#name !== undefined) return navigator.locks.request(`${this.#name}-token`, body) as Promise<T>
+    if (this.#name !== undefined)
+      return navigator.locks.request(`${this.#name}-token`, body) as Promise<T>
     const result = this.#lastExclusive.then(body)
     this.#lastExclusive = result.catch(() => {})
     return result
   }
 
   /** Passes a transient request to the leader. */
-  request(event: CoreEvent): void { this.#ask({ request: event }) }
+  request(event: CoreEvent): void {
+    this.#ask({ request: event })
+  }
 
-  watch(users: string[]): void { this.#ask({ tab: this.#id, watch: users }) }
+  watch(users: string[]): void {
+    this.#ask({ tab: this.#id, watch: users })
+  }
 
-  setBackground(background: boolean | undefined): void { this.#foreground.setBackground(background) }
+  setBackground(background: boolean | undefined): void {
+    this.#foreground.setBackground(background)
+  }
 
   retryNow(): void {
     this.request({ kind: 'retryNow' })
@@ -107,7 +129,12 @@ export class Tabs {
     if (event.kind === 'live') {
       const { update } = event
       if (update.kind === 'connection') this.#latestEvents.set('connection', update)
-      if (update.kind === 'presence') for (const presence of update.users) this.#latestEvents.set(`presence ${presence.user}`, { kind: 'presence', users: [presence] })
+      if (update.kind === 'presence')
+        for (const presence of update.users)
+          this.#latestEvents.set(`presence ${presence.user}`, {
+            kind: 'presence',
+            users: [presence],
+          })
     }
     this.#post({ event })
     this.onEvent(event)
@@ -132,26 +159,34 @@ export class Tabs {
     const abort = new AbortController()
     let resign = (_isFreezing: boolean) => {}
     this.#release?.()
-    this.#release = ({ isFreezing = false } = {}) => { abort.abort(); resign(isFreezing) }
-    const lead = () => new Promise<void>((resolve) => {
-      if (abort.signal.aborted) return resolve()
-      const engine = (this.#engine = createEngine())
-      const stopObserving = this.#foreground.observe((background) => engine.dispatch({ kind: 'background', background }))
-      resign = (isFreezing) => {
-        stopObserving()
-        if (this.#engine === engine) this.#engine = undefined
-        this.#stopping = engine.stop()
-        // The lock is normally held until the batch in progress ends. A frozen tab cannot end it, so it
-        // releases the lock at once: either the batch is dropped, or its transaction precedes the next leader's.
-        resolve(isFreezing ? undefined : this.#stopping)
-      }
-    })
+    this.#release = ({ isFreezing = false } = {}) => {
+      abort.abort()
+      resign(isFreezing)
+    }
+    const lead = () =>
+      new Promise<void>((resolve) => {
+        if (abort.signal.aborted) return resolve()
+        const engine = (this.#engine = createEngine())
+        const stopObserving = this.#foreground.observe((background) =>
+          engine.dispatch({ kind: 'background', background }),
+        )
+        resign = (isFreezing) => {
+          stopObserving()
+          if (this.#engine === engine) this.#engine = undefined
+          this.#stopping = engine.stop()
+          // The lock is normally held until the batch in progress ends. A frozen tab cannot end it, so it
+          // releases the lock at once: either the batch is dropped, or its transaction precedes the next leader's.
+          resolve(isFreezing ? undefined : this.#stopping)
+        }
+      })
     if (this.#name === undefined) return void lead()
     // The lock name must not change: tabs of different releases share it.
-    navigator.locks.request(`${this.#name}-link`, steal ? { steal } : { signal: abort.signal }, lead).catch(() => {
-      // Either the request was aborted, or the lock was stolen and this tab queues again.
-      if (!abort.signal.aborted) this.#acquireLeadership()
-    })
+    navigator.locks
+      .request(`${this.#name}-link`, steal ? { steal } : { signal: abort.signal }, lead)
+      .catch(() => {
+        // Either the request was aborted, or the lock was stolen and this tab queues again.
+        if (!abort.signal.aborted) this.#acquireLeadership()
+      })
   }
 
   #probeLeader(): void {
@@ -183,12 +218,21 @@ export class Tabs {
       this.#watched.delete(message.tab)
       if (message.watch.length > 0) this.#watched.set(message.tab, message.watch)
       // A closed tab does not withdraw its list, so the latest lists come first.
-      engine.dispatch({ kind: 'watch', users: [...new Set([...this.#watched.values()].reverse().flat())].slice(0, WATCHED_USERS_MAX) })
+      engine.dispatch({
+        kind: 'watch',
+        users: [...new Set([...this.#watched.values()].reverse().flat())].slice(
+          0,
+          WATCHED_USERS_MAX,
+        ),
+      })
     } else {
       this.#post({ leading: true })
-      for (const update of this.#latestEvents.values()) this.#post({ event: { kind: 'live', update } })
+      for (const update of this.#latestEvents.values())
+        this.#post({ event: { kind: 'live', update } })
     }
   }
 
-  #post(message: TabMessage): void { this.#channel?.postMessage(message) }
+  #post(message: TabMessage): void {
+    this.#channel?.postMessage(message)
+  }
 }

@@ -9,22 +9,40 @@ import { between, numbered, type Position, type Tables } from './tables.js'
 export const REPLIES_MAX = 1_000
 
 /** `seq` is that of the root. `replies` are ascending. */
-export interface StoredThread extends Position { replies: number[] }
+export interface StoredThread extends Position {
+  replies: number[]
+}
 
 /** Updates the index after the stored copy of a message changed from `old` to `now`. */
-export async function indexReply(tx: Tables, old: Message | undefined, now: Message): Promise<void> {
+export async function indexReply(
+  tx: Tables,
+  old: Message | undefined,
+  now: Message,
+): Promise<void> {
   const [from, to] = [rootOf(old), rootOf(now)]
   if (from === to) return
-  if (from) await updateThread(tx, now.conversation, from, (replies) => replies.filter((seq) => seq !== now.seq))
-  if (to) await updateThread(tx, now.conversation, to, (replies) => [...new Set([...replies, now.seq])].sort((a, b) => a - b))
+  if (from)
+    await updateThread(tx, now.conversation, from, (replies) =>
+      replies.filter((seq) => seq !== now.seq),
+    )
+  if (to)
+    await updateThread(tx, now.conversation, to, (replies) =>
+      [...new Set([...replies, now.seq])].sort((a, b) => a - b),
+    )
 }
 
 /**
  * Returns the number of replies by root. The index is exact if `hasAllLater`: every message after `messages` is
  * stored. Otherwise the cluster's count, as of each root's copy, includes the replies that the index lacks.
  */
-export function replyCounts(threads: StoredThread[], messages: Message[], hasAllLater: boolean): Record<number, number> {
-  const counts: Record<number, number> = Object.fromEntries(threads.map(({ seq, replies }) => [seq, replies.length]))
+export function replyCounts(
+  threads: StoredThread[],
+  messages: Message[],
+  hasAllLater: boolean,
+): Record<number, number> {
+  const counts: Record<number, number> = Object.fromEntries(
+    threads.map(({ seq, replies }) => [seq, replies.length]),
+  )
   for (const { seq, replyCount = 0 } of messages) {
     const indexed = counts[seq] ?? 0
     if (replyCount > indexed && (!hasAllLater || indexed === REPLIES_MAX)) counts[seq] = replyCount
@@ -35,13 +53,21 @@ export function replyCounts(threads: StoredThread[], messages: Message[], hasAll
 /** Removes the replies before `first` from the index. */
 export function unindexBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
   return tx.threads.forEach(between(id, 0, first), async ({ seq, replies }) => {
-    if (replies[0]! < first) await updateThread(tx, id, seq, (old) => old.filter((reply) => reply >= first))
+    if (replies[0]! < first)
+      await updateThread(tx, id, seq, (old) => old.filter((reply) => reply >= first))
   })
 }
 
-function rootOf(message: Message | undefined): number | undefined { return message?.deleted ? undefined : message?.thread }
+function rootOf(message: Message | undefined): number | undefined {
+  return message?.deleted ? undefined : message?.thread
+}
 
-async function updateThread(tx: Tables, conversation: ConversationId, seq: number, modify: (replies: number[]) => number[]): Promise<void> {
+async function updateThread(
+  tx: Tables,
+  conversation: ConversationId,
+  seq: number,
+  modify: (replies: number[]) => number[],
+): Promise<void> {
   const key = numbered(conversation, seq)
   const replies = modify((await tx.threads.get(key))?.replies ?? []).slice(-REPLIES_MAX)
   if (replies.length > 0) await tx.threads.put({ conversation, seq, replies })

@@ -7,7 +7,14 @@
 import { invalid } from './errors.js'
 import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery } from './observable.js'
-import { isControl, newConversation, relationOps, toPending, withPendingOps, type Conversation } from './records.js'
+import {
+  isControl,
+  newConversation,
+  relationOps,
+  toPending,
+  withPendingOps,
+  type Conversation,
+} from './records.js'
 import { REPLIES_MAX } from './thread-index.js'
 import type { ViewSource } from './timeline.js'
 import type { Thread, ThreadPage, ThreadSnapshot } from './types.js'
@@ -25,7 +32,8 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
   /** The `before` of each page that was requested since the last `loadMore`. */
   const requested = new Set<number>()
   /** The root and the replies that the cluster listed and the store may lack. They are all that matter up to `upTo`. */
-  let listed: { missing: number[]; upTo: number } | 'unasked' | 'pending' | 'unavailable' = 'unasked'
+  let listed: { missing: number[]; upTo: number } | 'unasked' | 'pending' | 'unavailable' =
+    'unasked'
 
   async function list({ id, last }: Conversation): Promise<void> {
     const seqs: number[] = []
@@ -42,14 +50,16 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
   async function nextPage(conversation: Conversation): Promise<number> {
     const { id, first, last, left, skipped, encrypted } = conversation
     const change = skipped?.change ?? 0
-    if (change !== checked.change || checked.next > last + 1) { // The stored messages were discarded.
+    if (change !== checked.change || checked.next > last + 1) {
+      // The stored messages were discarded.
       checked = { next: root, change }
       if (listed !== 'pending') listed = 'unasked'
     }
     if (typeof listed === 'object' && !left) {
       const { missing, upTo } = listed
       for (let seq; (seq = missing[0]) !== undefined; missing.shift()) {
-        if (seq >= first && seq <= last && (await source.store.firstGap(id, seq, seq + 1))) return Math.min(last + 1, seq + HISTORY_PAGE_SIZE)
+        if (seq >= first && seq <= last && (await source.store.firstGap(id, seq, seq + 1)))
+          return Math.min(last + 1, seq + HISTORY_PAGE_SIZE)
       }
       checked.next = Math.max(checked.next, Math.min(upTo, last) + 1)
     }
@@ -59,14 +69,22 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     if (listed === 'unasked' && !encrypted && last - gap.first >= HISTORY_PAGE_SIZE) {
       listed = 'pending'
       // Without the list, reading every page gives the same result.
-      void list(conversation).catch(() => { listed = 'unavailable' }).then(refresh)
+      void list(conversation)
+        .catch(() => {
+          listed = 'unavailable'
+        })
+        .then(refresh)
     }
     return Math.min(gap.last + 1, gap.first + HISTORY_PAGE_SIZE)
   }
 
   const empty = (loading: boolean): ThreadSnapshot => ({
     conversation: newConversation(deriveConversationId(source.userId ?? '', peer), peer),
-    root: undefined, replies: [], pending: [], loading, hasMore: false,
+    root: undefined,
+    replies: [],
+    pending: [],
+    loading,
+    hasMore: false,
   })
 
   async function read(): Promise<ThreadSnapshot> {
@@ -82,19 +100,30 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     }
     const { rootMessage, replies, outbox, isListSynced } = await store.thread(id, root)
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]
-    const isStored = (messageId: string) => replies.some((reply) => reply.messageId === messageId && reply.sender === me)
+    const isStored = (messageId: string) =>
+      replies.some((reply) => reply.messageId === messageId && reply.sender === me)
     return {
-      conversation, loading: isFetching || !isListSynced, hasMore: before > 0 && !isFetching,
+      conversation,
+      loading: isFetching || !isListSynced,
+      hasMore: before > 0 && !isFetching,
       // The sender of an encrypted reply can name a relation or a handshake as its root.
-      root: rootMessage && !isControl(rootMessage) ? withPendingOps(rootMessage, ops, me) : undefined,
+      root:
+        rootMessage && !isControl(rootMessage) ? withPendingOps(rootMessage, ops, me) : undefined,
       replies: replies.map((reply) => withPendingOps(reply, ops, me)),
-      pending: outbox.messages.filter((message) => message.conversation === id && message.thread === root && !isStored(message.id)).map(toPending),
+      pending: outbox.messages
+        .filter(
+          (message) =>
+            message.conversation === id && message.thread === root && !isStored(message.id),
+        )
+        .map(toPending),
     }
   }
 
   const { subscribe, getSnapshot, load, refresh } = new LiveQuery(source, empty(true), read)
   return {
-    subscribe, getSnapshot, load,
+    subscribe,
+    getSnapshot,
+    load,
     loadMore() {
       requested.clear()
       return load()

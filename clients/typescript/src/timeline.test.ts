@@ -17,46 +17,102 @@ const bob = direct('auth0|bob')
 const ID = deriveConversationId('alice', bob)
 
 function message(seq: number, over: Partial<Message> = {}): Message {
-  return { conversation: ID, seq, sender: bob.name, peer: bob, messageId: `m${seq}`, at: seq, text: `${seq}`, uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], ...over }
+  return {
+    conversation: ID,
+    seq,
+    sender: bob.name,
+    peer: bob,
+    messageId: `m${seq}`,
+    at: seq,
+    text: `${seq}`,
+    uris: [],
+    replyTo: 0,
+    edits: 0,
+    deleted: false,
+    reactions: [],
+    ...over,
+  }
 }
 
 /** A new device of alice, in a conversation whose log and read cursor are the cluster's. */
 class Device implements ViewSource {
   readonly store = new Store(memoryStorage())
-  readonly activity = new Activity(() => {}, () => this.changed())
+  readonly activity = new Activity(
+    () => {},
+    () => this.changed(),
+  )
   readonly userId = 'alice'
   readonly listeners = new Set<() => void>()
   readonly errors: unknown[] = []
   readonly requests: CoreEvent[] = []
   isClosed = false
 
-  constructor(readonly log: Message[], public read = 0) {
-    void this.store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
+  constructor(
+    readonly log: Message[],
+    public read = 0,
+  ) {
+    void this.store.signIn({
+      user: 'alice',
+      device: '1',
+      access: 'a',
+      refresh: 'r',
+      renewAt: Infinity,
+    })
   }
 
-  changed(): void { for (const listener of [...this.listeners]) listener() }
-  onChange(listener: () => void): () => void { this.listeners.add(listener); return () => this.listeners.delete(listener) }
-  report(error: unknown): void { this.errors.push(error) }
-  async record(entry: StoreRecord): Promise<void> { await this.store.record([entry], 'alice', ''); this.changed() }
+  changed(): void {
+    for (const listener of [...this.listeners]) listener()
+  }
+  onChange(listener: () => void): () => void {
+    this.listeners.add(listener)
+    return () => this.listeners.delete(listener)
+  }
+  report(error: unknown): void {
+    this.errors.push(error)
+  }
+  async record(entry: StoreRecord): Promise<void> {
+    await this.store.record([entry], 'alice', '')
+    this.changed()
+  }
 
   request: ViewSource['request'] = (event) => {
     this.requests.push(event)
-    if (event.kind === 'read') void this.record({ type: 'read', conversation: ID, seq: (this.read = event.seq) })
+    if (event.kind === 'read')
+      void this.record({ type: 'read', conversation: ID, seq: (this.read = event.seq) })
     if (event.kind !== 'fetch') return
     const page = { conversation: ID, before: event.before, expired: 0, last: this.log.length }
-    void this.record({ type: 'messages', messages: this.log.slice(0, event.before - 1).slice(-50), page })
+    void this.record({
+      type: 'messages',
+      messages: this.log.slice(0, event.before - 1).slice(-50),
+      page,
+    })
   }
 
   /** Without it, the cluster does not answer. */
   listsThreads = false
   listThread: ViewSource['listThread'] = async (_, root) => {
     if (!this.listsThreads) throw new Error('offline')
-    return { messages: this.log.filter(({ seq, thread }) => seq === root || thread === root), next: null }
+    return {
+      messages: this.log.filter(({ seq, thread }) => seq === root || thread === root),
+      next: null,
+    }
   }
 
   async syncList(): Promise<void> {
     const unread = this.log.slice(this.read).filter(({ sender }) => sender !== 'alice').length
-    await this.store.mergeList([{ ...newConversation(ID, bob), last: this.log.length, lastMessage: this.log.at(-1), read: this.read, unread }], true, 0)
+    await this.store.mergeList(
+      [
+        {
+          ...newConversation(ID, bob),
+          last: this.log.length,
+          lastMessage: this.log.at(-1),
+          read: this.read,
+          unread,
+        },
+      ],
+      true,
+      0,
+    )
     this.changed()
   }
 
@@ -69,13 +125,30 @@ class Device implements ViewSource {
 const logOf = (length: number) => Array.from({ length }, (_, at) => message(at + 1))
 const range = ({ messages }: TimelineSnapshot) => [messages[0]?.seq, messages.at(-1)?.seq]
 
-beforeEach(() => { vi.useFakeTimers() })
-afterEach(() => { vi.useRealTimers() })
+beforeEach(() => {
+  vi.useFakeTimers()
+})
+afterEach(() => {
+  vi.useRealTimers()
+})
 
 test('an incomplete history yields the page to fetch', () => {
   const conversation = { ...newConversation(ID, bob), last: 4 }
-  const next = (seqs: number[], wanted: number, before?: number, first = 1) => nextPageToFetch({ ...conversation, first }, seqs.map((seq) => message(seq)), wanted, before)
-  expect([next([3, 4], 2), next([1, 4], 2), next([3, 4], 50), next([1, 2], 2, 3), next([1], 2, 3), next([3, 4], 50, Infinity, 3)]).toEqual([0, 4, 3, 0, 3, 0])
+  const next = (seqs: number[], wanted: number, before?: number, first = 1) =>
+    nextPageToFetch(
+      { ...conversation, first },
+      seqs.map((seq) => message(seq)),
+      wanted,
+      before,
+    )
+  expect([
+    next([3, 4], 2),
+    next([1, 4], 2),
+    next([3, 4], 50),
+    next([1, 2], 2, 3),
+    next([1], 2, 3),
+    next([3, 4], 50, Infinity, 3),
+  ]).toEqual([0, 4, 3, 0, 3, 0])
 })
 
 test('a timeline pages both ways within its bound, and holds nothing afterwards', async () => {
@@ -109,17 +182,32 @@ test('a snapshot keeps its identity until it changes, and so do its messages', a
 test('a stored message replaces its partial and its pending copy, and key changes are hidden', async () => {
   const device = new Device([])
   await device.syncList()
-  await device.store.enqueue({ id: 'own', conversation: ID, peer: bob, text: '', replyTo: 0, files: [], at: 1 })
-  for (const messageId of ['m2', 'abandoned']) device.activity.setPartial({ conversation: ID, sender: bob.name, messageId, text: 'so far' })
+  await device.store.enqueue({
+    id: 'own',
+    conversation: ID,
+    peer: bob,
+    text: '',
+    replyTo: 0,
+    files: [],
+    at: 1,
+  })
+  for (const messageId of ['m2', 'abandoned'])
+    device.activity.setPartial({ conversation: ID, sender: bob.name, messageId, text: 'so far' })
   const view = timeline(device, bob, {})
   expect(await view.load()).toMatchObject({ pending: [{ status: 'queued' }], partials: [{}, {}] })
-  for (const over of [{ sender: 'alice', messageId: 'own' }, {}, { encryption: 'keys' as const }]) await device.deliver(over)
-  expect(await view.load()).toMatchObject({ messages: [{ seq: 1 }, { seq: 2 }], pending: [], partials: [{ messageId: 'abandoned' }] })
+  for (const over of [{ sender: 'alice', messageId: 'own' }, {}, { encryption: 'keys' as const }])
+    await device.deliver(over)
+  expect(await view.load()).toMatchObject({
+    messages: [{ seq: 1 }, { seq: 2 }],
+    pending: [],
+    partials: [{ messageId: 'abandoned' }],
+  })
   await vi.advanceTimersByTimeAsync(30_000)
   expect((await view.load()).partials).toEqual([])
 })
 
-const ofKind = (device: Device, kind: CoreEvent['kind']) => device.requests.filter((event) => event.kind === kind)
+const ofKind = (device: Device, kind: CoreEvent['kind']) =>
+  device.requests.filter((event) => event.kind === kind)
 
 test('a new device waits for the list, and then starts at the first unread message', async () => {
   const device = new Device(logOf(3_000), 100)
@@ -129,15 +217,24 @@ test('a new device waits for the list, and then starts at the first unread messa
   await vi.waitFor(() => expect(view.getSnapshot().messages).not.toEqual([]))
   expect(view.markSeen(1, 3_001)).toBe(0)
   await device.syncList()
-  expect(await loading).toMatchObject({ firstUnread: 101, hasNewer: true, conversation: { unread: 2_901 } })
+  expect(await loading).toMatchObject({
+    firstUnread: 101,
+    hasNewer: true,
+    conversation: { unread: 2_901 },
+  })
   expect(range(await loading)).toEqual([51, 150])
   expect(ofKind(device, 'read')).toEqual([])
 })
 
 test('a long run of own messages after the read cursor is skipped with few fetches', async () => {
-  const device = new Device(logOf(5_000).map((one) => (one.seq <= 4_990 ? { ...one, sender: 'alice' } : one)))
+  const device = new Device(
+    logOf(5_000).map((one) => (one.seq <= 4_990 ? { ...one, sender: 'alice' } : one)),
+  )
   await device.syncList()
-  expect(await timeline(device, bob, { start: 'unread' }).load()).toMatchObject({ firstUnread: 4_991, hasNewer: false })
+  expect(await timeline(device, bob, { start: 'unread' }).load()).toMatchObject({
+    firstUnread: 4_991,
+    hasNewer: false,
+  })
   expect(ofKind(device, 'fetch').length).toBeLessThan(10)
 })
 
@@ -148,17 +245,28 @@ test('a backlog does not push the first unread message out, even after an own me
   expect(await view.load()).toMatchObject({ firstUnread: undefined })
   device.log.push(...logOf(500).slice(10))
   await device.deliver({ sender: 'alice' })
-  expect(await view.load()).toMatchObject({ firstUnread: 11, hasNewer: true, conversation: { unread: 490 } })
+  expect(await view.load()).toMatchObject({
+    firstUnread: 11,
+    hasNewer: true,
+    conversation: { unread: 490 },
+  })
   await device.record({ type: 'read', conversation: ID, seq: 501 })
   expect(await view.load()).toMatchObject({ firstUnread: undefined, hasNewer: false })
 })
 
 test('only what was seen is marked read, at a bounded rate, and never across unread messages', async () => {
-  const device = new Device(logOf(200).map((one) => (one.seq % 2 === 0 ? { ...one, sender: 'alice' } : one)))
+  const device = new Device(
+    logOf(200).map((one) => (one.seq % 2 === 0 ? { ...one, sender: 'alice' } : one)),
+  )
   await device.syncList()
   const view = timeline(device, bob, { start: 'unread' })
   await view.load()
-  expect([view.markSeen(3, 9), view.markSeen(1, 3), view.markSeen(1, 5), view.markSeen(1, 9)]).toEqual([0, 4, 6, 10])
+  expect([
+    view.markSeen(3, 9),
+    view.markSeen(1, 3),
+    view.markSeen(1, 5),
+    view.markSeen(1, 9),
+  ]).toEqual([0, 4, 6, 10])
   await vi.advanceTimersByTimeAsync(1_000)
   expect(ofKind(device, 'read')).toMatchObject([{ seq: 4 }, { seq: 10 }])
   expect(await view.load()).toMatchObject({ firstUnread: 11, conversation: { unread: 95 } })
@@ -170,44 +278,99 @@ test('only what was seen is marked read, at a bounded rate, and never across unr
 test('a root counts its replies, without deleted ones and those that name a later root', async () => {
   const device = new Device([])
   await device.syncList()
-  for (const over of [{}, { thread: 1 }, { thread: 1 }, { thread: 4 }, { thread: 6 }, {}]) await device.deliver(over)
+  for (const over of [{}, { thread: 1 }, { thread: 1 }, { thread: 4 }, { thread: 6 }, {}])
+    await device.deliver(over)
   await device.record({ type: 'messages', messages: device.log })
   const view = timeline(device, bob, {})
   expect((await view.load()).replyCounts).toEqual({ 1: 2 })
-  await device.record({ type: 'changes', changes: [{ conversation: ID, number: 1, after: 6, by: bob.name, at: 0, what: { kind: 'deleted', seq: 2 } }] })
+  await device.record({
+    type: 'changes',
+    changes: [
+      {
+        conversation: ID,
+        number: 1,
+        after: 6,
+        by: bob.name,
+        at: 0,
+        what: { kind: 'deleted', seq: 2 },
+      },
+    ],
+  })
   expect((await view.load()).replyCounts).toEqual({ 1: 1 })
 })
 
 test('a thread fetches only the pages with the replies that the cluster lists', async () => {
-  const device = new Device(logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one.seq === 10 ? { ...one, replyCount: 3 } : one)))
+  const device = new Device(
+    logOf(1_600).map((one) =>
+      [20, 900, 1_500].includes(one.seq)
+        ? { ...one, thread: 10 }
+        : one.seq === 10
+          ? { ...one, replyCount: 3 }
+          : one,
+    ),
+  )
   device.listsThreads = true
   await device.syncList()
   expect((await timeline(device, bob, {}).jumpTo(10)).replyCounts).toEqual({ 10: 3 })
   device.requests.length = 0
-  expect(await thread(device, bob, 10).load()).toMatchObject({ root: { seq: 10 }, replies: [{ seq: 20 }, { seq: 900 }, { seq: 1_500 }], hasMore: false })
+  expect(await thread(device, bob, 10).load()).toMatchObject({
+    root: { seq: 10 },
+    replies: [{ seq: 20 }, { seq: 900 }, { seq: 1_500 }],
+    hasMore: false,
+  })
   expect(ofKind(device, 'fetch').length).toBeLessThan(5)
 })
 
 test('without the list, a thread fetches a bounded part of the history at a time, and has its own pending replies', async () => {
-  const device = new Device(logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one)))
+  const device = new Device(
+    logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one)),
+  )
   await device.syncList()
-  await device.store.enqueue({ id: 'own', conversation: ID, peer: bob, text: '', replyTo: 0, thread: 10, files: [], at: 1 })
+  await device.store.enqueue({
+    id: 'own',
+    conversation: ID,
+    peer: bob,
+    text: '',
+    replyTo: 0,
+    thread: 10,
+    files: [],
+    at: 1,
+  })
   const view = thread(device, bob, 10)
-  expect(await view.load()).toMatchObject({ root: { seq: 10 }, replies: [{ seq: 20 }, { seq: 900 }], pending: [{ thread: 10 }], hasMore: true })
+  expect(await view.load()).toMatchObject({
+    root: { seq: 10 },
+    replies: [{ seq: 20 }, { seq: 900 }],
+    pending: [{ thread: 10 }],
+    hasMore: true,
+  })
   expect(ofKind(device, 'fetch')).toHaveLength(20)
   expect(await view.loadMore()).toMatchObject({ replies: [{}, {}, { seq: 1_500 }], hasMore: false })
   expect((await thread(device, bob, 1_590).load()).pending).toEqual([])
 })
 
 test('a consumer with empty storage resumes at the read cursor and skips what was answered', async () => {
-  const log = [...logOf(120), message(121, { sender: 'alice', replyTo: 11 }), message(122, { system: true }), message(123, { deleted: true })]
+  const log = [
+    ...logOf(120),
+    message(121, { sender: 'alice', replyTo: 11 }),
+    message(122, { system: true }),
+    message(123, { deleted: true }),
+  ]
   const device = new Device(log, 10)
   // A delivery can come before the list, which alone has the read cursor.
   await device.deliver()
   const handled: number[] = []
-  new Consumer(device, () => device.syncList(), ({ seq }) => handled.push(seq))
+  new Consumer(
+    device,
+    () => device.syncList(),
+    ({ seq }) => handled.push(seq),
+  )
   await vi.waitFor(() => expect(device.read).toBe(124))
-  expect(handled).toEqual([...logOf(120).slice(11).map(({ seq }) => seq), 124])
+  expect(handled).toEqual([
+    ...logOf(120)
+      .slice(11)
+      .map(({ seq }) => seq),
+    124,
+  ])
   await vi.waitFor(async () => expect(await device.store.latestMessages(ID, 999)).toHaveLength(101))
 })
 
@@ -216,10 +379,14 @@ test('a consumer repeats a failed message before later ones, but not a refused o
   await device.syncList()
   const failures = [new Error('flaky'), undefined, new SynodError(localProblem('blocked', ''))]
   const handled: number[] = []
-  new Consumer(device, () => device.syncList(), ({ seq }) => {
-    const failure = failures[handled.push(seq) - 1]
-    if (failure) throw failure
-  })
+  new Consumer(
+    device,
+    () => device.syncList(),
+    ({ seq }) => {
+      const failure = failures[handled.push(seq) - 1]
+      if (failure) throw failure
+    },
+  )
   await vi.waitFor(() => expect(device.read).toBe(3), { timeout: 10_000 })
   expect(handled).toEqual([1, 1, 2, 3])
   expect(device.errors).toHaveLength(2)
@@ -229,15 +396,30 @@ test('a consumer waits for the delivery of a message that history shows only enc
   const device = new Device([message(1), message(2, { text: '', encryption: 'before' })])
   await device.syncList()
   const handled: string[] = []
-  new Consumer(device, () => device.syncList(), ({ text }) => handled.push(text))
+  new Consumer(
+    device,
+    () => device.syncList(),
+    ({ text }) => handled.push(text),
+  )
   await vi.waitFor(() => expect(device.read).toBeGreaterThan(0))
-  await device.record({ type: 'messages', messages: [message(2, { text: 'secret', encryption: 'opened' })] })
+  await device.record({
+    type: 'messages',
+    messages: [message(2, { text: 'secret', encryption: 'opened' })],
+  })
   await vi.waitFor(() => expect(handled).toEqual(['1', 'secret']))
 })
 
 test('a run of reactions longer than the window does not hide their target', async () => {
   const relation = { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' }
-  const device = new Device([message(1), ...logOf(100).slice(1).map((one) => ({ ...one, relation }))], 100)
+  const device = new Device(
+    [
+      message(1),
+      ...logOf(100)
+        .slice(1)
+        .map((one) => ({ ...one, relation })),
+    ],
+    100,
+  )
   await device.record({ type: 'messages', messages: device.log })
   await device.syncList()
   const view = timeline(device, bob, { pageSize: 10, maxMessages: 20 })
@@ -246,14 +428,22 @@ test('a run of reactions longer than the window does not hide their target', asy
   expect(range(await view.load())).toEqual([121, 130])
 })
 
-const reaction = { relation: { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' } }
+const reaction = {
+  relation: { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' },
+}
 /** Has 100 ordinary messages before and after the run. */
 const logWithRun = (length: number, over: Partial<Message>) => {
-  return logOf(length + 200).map((one) => (one.seq > 100 && one.seq <= length + 100 ? { ...one, ...over } : one))
+  return logOf(length + 200).map((one) =>
+    one.seq > 100 && one.seq <= length + 100 ? { ...one, ...over } : one,
+  )
 }
-const visible = ({ messages }: TimelineSnapshot) => messages.filter(({ deleted }) => !deleted).map(({ seq }) => seq)
+const visible = ({ messages }: TimelineSnapshot) =>
+  messages.filter(({ deleted }) => !deleted).map(({ seq }) => seq)
 
-test.each([['reactions', reaction], ['expired messages', { deleted: true }]])('a window pages across a long run of %s both ways', async (_, over) => {
+test.each([
+  ['reactions', reaction],
+  ['expired messages', { deleted: true }],
+])('a window pages across a long run of %s both ways', async (_, over) => {
   const device = new Device(logWithRun(3_000, over), 3_200)
   await device.syncList()
   const options = { maxMessages: 150, hidesDeleted: () => true }
@@ -263,7 +453,9 @@ test.each([['reactions', reaction], ['expired messages', { deleted: true }]])('a
   expect(visible(await view.loadOlder())).toEqual(expect.arrayContaining([60, 100, 3_101, 3_200]))
   const forwards = timeline(device, bob, options)
   await forwards.jumpTo(60)
-  expect(visible(await forwards.loadNewer())).toEqual(expect.arrayContaining([60, 100, 3_101, 3_120]))
+  expect(visible(await forwards.loadNewer())).toEqual(
+    expect.arrayContaining([60, 100, 3_101, 3_120]),
+  )
 })
 
 test('the read position passes a long run of hidden messages', async () => {
@@ -275,10 +467,21 @@ test('the read position passes a long run of hidden messages', async () => {
 })
 
 test('a handshake in a hidden run appears once its delivery announces a device', async () => {
-  const device = new Device([message(1), ...logOf(40).slice(1).map((one) => ({ ...one, encryption: 'keys' as const }))], 40)
+  const device = new Device(
+    [
+      message(1),
+      ...logOf(40)
+        .slice(1)
+        .map((one) => ({ ...one, encryption: 'keys' as const })),
+    ],
+    40,
+  )
   await device.syncList()
   const view = timeline(device, bob, {})
   expect(visible(await view.load())).toEqual([1])
-  await device.record({ type: 'messages', messages: [{ ...device.log[19]!, newDevices: [{ user: bob.name, device: '2' }] }] })
+  await device.record({
+    type: 'messages',
+    messages: [{ ...device.log[19]!, newDevices: [{ user: bob.name, device: '2' }] }],
+  })
   expect(visible(await view.load())).toEqual([1, 20])
 })

@@ -5,20 +5,53 @@
 const PREFIX_CHARS_MIN = 2
 
 /** Accents, Hebrew, Arabic and Syriac vowel points, nuktas, the tatweel, and invisible characters. */
-const IGNORED = new RegExp('[\\u0300-\\u036f\\u0483-\\u0487\\u0591-\\u05bd\\u05bf\\u05c1\\u05c2\\u05c4\\u05c5\\u05c7\\u0610-\\u061a\\u0640'
-  + '\\u064b-\\u065f\\u0670\\u06d6-\\u06dc\\u06df-\\u06e4\\u0711\\u0730-\\u074a\\u093c\\u09bc\\u0a3c\\u0abc\\u0b3c\\u0c3c\\u0cbc'
-  + '\\u1ab0-\\u1aff\\u1dc0-\\u1dff\\u20d0-\\u20ff\\ufe20-\\ufe2f\\p{Me}\\p{Default_Ignorable_Code_Point}]', 'gu')
+const IGNORED = new RegExp(
+  '[\\u0300-\\u036f\\u0483-\\u0487\\u0591-\\u05bd\\u05bf\\u05c1\\u05c2\\u05c4\\u05c5\\u05c7\\u0610-\\u061a\\u0640' +
+    '\\u064b-\\u065f\\u0670\\u06d6-\\u06dc\\u06df-\\u06e4\\u0711\\u0730-\\u074a\\u093c\\u09bc\\u0a3c\\u0abc\\u0b3c\\u0c3c\\u0cbc' +
+    '\\u1ab0-\\u1aff\\u1dc0-\\u1dff\\u20d0-\\u20ff\\ufe20-\\ufe2f\\p{Me}\\p{Default_Ignorable_Code_Point}]',
+  'gu',
+)
 /** Removing ignored characters can join runs of marks, and normalizing a run takes quadratic time. */
 const LONG_MARK_RUN = /(\p{M}{32})\p{M}+/gu
 /** Letters that have no decomposition, and letters that people interchange. */
 const VARIANTS: Record<string, string> = {
-  ß: 'ss', æ: 'ae', œ: 'oe', ø: 'o', ł: 'l', đ: 'd', ð: 'd', þ: 'th', ħ: 'h', ŧ: 't', ŋ: 'n', ς: 'σ',
-  '\u0671': '\u0627', '\u0649': '\u064a', '\u06cc': '\u064a', '\u06a9': '\u0643', '\u0629': '\u0647',
+  ß: 'ss',
+  æ: 'ae',
+  œ: 'oe',
+  ø: 'o',
+  ł: 'l',
+  đ: 'd',
+  ð: 'd',
+  þ: 'th',
+  ħ: 'h',
+  ŧ: 't',
+  ŋ: 'n',
+  ς: 'σ',
+  '\u0671': '\u0627',
+  '\u0649': '\u064a',
+  '\u06cc': '\u064a',
+  '\u06a9': '\u0643',
+  '\u0629': '\u0647',
 }
 const VARIANT = new RegExp(`[${Object.keys(VARIANTS).join('')}]`, 'g')
 /** Scripts that join words, in which each character is a token. */
-const UNSPACED = ['Han', 'Hiragana', 'Katakana', 'Bopomofo', 'Hangul', 'Yi', 'Thai', 'Lao', 'Khmer', 'Myanmar', 'Javanese', 'Balinese']
-  .map((script) => `\\p{sc=${script}}`).join('') + '\\u30fc'
+const UNSPACED =
+  [
+    'Han',
+    'Hiragana',
+    'Katakana',
+    'Bopomofo',
+    'Hangul',
+    'Yi',
+    'Thai',
+    'Lao',
+    'Khmer',
+    'Myanmar',
+    'Javanese',
+    'Balinese',
+  ]
+    .map((script) => `\\p{sc=${script}}`)
+    .join('') + '\\u30fc'
 const STARTS_UNSPACED = new RegExp(`^[${UNSPACED}]`, 'u')
 const TOKEN = new RegExp(`[${UNSPACED}]\\p{M}*|[^${UNSPACED}]+`, 'gu')
 /** The zero-width space and non-joiner, for which a reader may type either a space or nothing. */
@@ -31,8 +64,14 @@ const SEPARATOR = /[^\p{Alphabetic}\p{N}\p{M}]/gu
 function normalize(text: string): string {
   if (/^[\0-\x7f]*$/.test(text)) return text.toLowerCase()
   // The letters that a symbol such as ™ decomposes into must not extend the word next to it.
-  return text.replace(/(?!\p{Alphabetic})\p{S}/gu, '\0$&\0').normalize('NFKD').replace(IGNORED, '').toUpperCase().toLowerCase()
-    .replace(LONG_MARK_RUN, '$1').normalize('NFC')
+  return text
+    .replace(/(?!\p{Alphabetic})\p{S}/gu, '\0$&\0')
+    .normalize('NFKD')
+    .replace(IGNORED, '')
+    .toUpperCase()
+    .toLowerCase()
+    .replace(LONG_MARK_RUN, '$1')
+    .normalize('NFC')
     .replace(VARIANT, (letter) => VARIANTS[letter]!)
     .replace(/[ァ-ヶ]/g, (katakana) => String.fromCharCode(katakana.charCodeAt(0) - 0x60))
 }
@@ -44,8 +83,15 @@ function fold(text: string): string {
 
 /** Like `joinTokens`, but each punctuation mark and each run of spaces is a token too. */
 function joinExactly(text: string): string {
-  const parts = normalize(text).trim().replace(/\s+/g, ' ').replace(/[‘’]/g, "'").split(/([^\p{Alphabetic}\p{N}\p{M}])/u)
-  return `\0${parts.flatMap((part) => part.match(TOKEN) ?? []).filter((token) => token !== '\0').join('\0')}\0`
+  const parts = normalize(text)
+    .trim()
+    .replace(/\s+/g, ' ')
+    .replace(/[‘’]/g, "'")
+    .split(/([^\p{Alphabetic}\p{N}\p{M}])/u)
+  return `\0${parts
+    .flatMap((part) => part.match(TOKEN) ?? [])
+    .filter((token) => token !== '\0')
+    .join('\0')}\0`
 }
 
 /** Returns the tokens with a space around each, and a second space between words of the same kind of script. */
@@ -72,10 +118,15 @@ export function parseQuery(query: string): ((text: string) => boolean) | undefin
   const last = words.at(-1)?.match(TOKEN)?.at(-1)
   if (!last) return undefined
   const patterns = words.map(joinTokens)
-  const isPrefix = !folded.endsWith(' ') && !STARTS_UNSPACED.test(last) && [...last].length >= PREFIX_CHARS_MIN
+  const isPrefix =
+    !folded.endsWith(' ') && !STARTS_UNSPACED.test(last) && [...last].length >= PREFIX_CHARS_MIN
   if (isPrefix) patterns.push(patterns.pop()!.trimEnd())
   const firstTokens = words.map((word) => word.match(TOKEN)![0])
-  const phrases = query.split(QUOTE).slice(0, -1).filter((part, at) => at % 2 === 1 && part.trim()).map(joinExactly)
+  const phrases = query
+    .split(QUOTE)
+    .slice(0, -1)
+    .filter((part, at) => at % 2 === 1 && part.trim())
+    .map(joinExactly)
   return (text) => {
     const spaced = text.replace(OPTIONAL_SPACE, ' ')
     const readings = spaced === text ? text : `${text} ${spaced}`
@@ -83,6 +134,9 @@ export function parseQuery(query: string): ((text: string) => boolean) | undefin
     // This rejects most texts without splitting them.
     if (!firstTokens.every((token) => candidate.includes(token))) return false
     const tokens = joinTokens(candidate)
-    return patterns.every((pattern) => tokens.includes(pattern)) && phrases.every((phrase) => joinExactly(readings).includes(phrase))
+    return (
+      patterns.every((pattern) => tokens.includes(pattern)) &&
+      phrases.every((phrase) => joinExactly(readings).includes(phrase))
+    )
   }
 }

@@ -4,11 +4,24 @@
 import type { Problem, SynodError } from './errors.js'
 import type { FileToSend } from './files/uri.js'
 import type { ConversationId } from './ids.js'
-import type { Change, Conversation, CustomData, Message, PendingMessage, SeqRange } from './records.js'
+import type {
+  Change,
+  Conversation,
+  CustomData,
+  Message,
+  PendingMessage,
+  SeqRange,
+} from './records.js'
 import type { ClientStorage } from './storage/storage.js'
 
 /** The response of `POST /v1/admin/users/{id}/sessions`. Pass it on whole. */
-export interface SessionTokens { userId: string; deviceId: string; accessToken: string; refreshToken: string; expiresAt: string }
+export interface SessionTokens {
+  userId: string
+  deviceId: string
+  accessToken: string
+  refreshToken: string
+  expiresAt: string
+}
 
 export interface TokenRequest {
   /** No session is stored, the token expires soon, or the cluster refused it. */
@@ -22,7 +35,9 @@ export interface TokenRequest {
  * `null` if the user is no longer signed in to the application. If it throws, the client tries
  * again later.
  */
-export type TokenProvider = (request: TokenRequest) => Promise<SessionTokens | string | null> | SessionTokens | string | null
+export type TokenProvider = (
+  request: TokenRequest,
+) => Promise<SessionTokens | string | null> | SessionTokens | string | null
 
 export type ClientOptions = {
   /** The address of a node or of the load balancer, such as `https://chat.example.com`. */
@@ -31,12 +46,13 @@ export type ClientOptions = {
   storage?: ClientStorage
   /** Node.js only: the certificate authority to trust instead of the default ones, in PEM. */
   ca?: string | Uint8Array
-} & (
+} &
   /** `userId` selects the stored session, so that a page load needs no new one. */
-  | { userId: string; token: TokenProvider }
-  /** Without a token callback, call `signIn` with a password. */
-  | { userId?: undefined; token?: undefined }
-)
+  (
+    | { userId: string; token: TokenProvider }
+    /** Without a token callback, call `signIn` with a password. */
+    | { userId?: undefined; token?: undefined }
+  )
 
 export interface SendOptions {
   /** Any JSON object of up to 8 KiB. */
@@ -54,15 +70,29 @@ export interface SendOptions {
 }
 
 /** What `updateMessage` replaces. An absent field is kept, and null removes one. */
-export interface MessageUpdate { text?: string; custom?: CustomData | null; mentions?: string[] | null }
+export interface MessageUpdate {
+  text?: string
+  custom?: CustomData | null
+  mentions?: string[] | null
+}
 
 /** The unread messages of the conversations that are not muted. If `capped`, there may be more. */
-export interface UnreadTotal { messages: number; conversations: number; capped: boolean }
+export interface UnreadTotal {
+  messages: number
+  conversations: number
+  capped: boolean
+}
 
 /** `after` is the `next` of the previous page. `limit` is at most 100, which is the default. */
-export interface ThreadPageOptions { after?: number | null | undefined; limit?: number | undefined }
+export interface ThreadPageOptions {
+  after?: number | null | undefined
+  limit?: number | undefined
+}
 /** Oldest first, without deleted replies. The first page starts with the root, which has `replyCount`. `next` is null at the end. */
-export interface ThreadPage { messages: Message[]; next: number | null }
+export interface ThreadPage {
+  messages: Message[]
+  next: number | null
+}
 
 /** A value that changes. Both functions are bound, and fit React's `useSyncExternalStore`. */
 export interface Observable<T> {
@@ -98,7 +128,12 @@ export interface ConversationList {
 }
 
 /** The text so far of an answer that is being streamed. It is never stored. */
-export interface PartialMessage { conversation: ConversationId; sender: string; messageId: string; text: string }
+export interface PartialMessage {
+  conversation: ConversationId
+  sender: string
+  messageId: string
+  text: string
+}
 
 /** Show `messages`, then `partials`, then `pending`. */
 export interface TimelineSnapshot {
@@ -137,7 +172,10 @@ export interface TimelineOptions {
    * Tells which deleted messages the application does not show. The window leaves out long runs of
    * them, as it does with edits and reactions, so that they do not take the place of other messages.
    */
-  hidesDeleted?: (message: Message, context: Pick<TimelineSnapshot, 'conversation' | 'changes'>) => boolean
+  hidesDeleted?: (
+    message: Message,
+    context: Pick<TimelineSnapshot, 'conversation' | 'changes'>,
+  ) => boolean
 }
 
 /** A window on one conversation. All functions are bound. */
@@ -179,7 +217,10 @@ export interface Thread extends Loadable<ThreadSnapshot> {
 }
 
 /** The members other than the sender who have received a message, and those of them who have read it. */
-export interface MessageReceipts { deliveredTo: string[]; readBy: string[] }
+export interface MessageReceipts {
+  deliveredTo: string[]
+  readBy: string[]
+}
 
 export interface Presence {
   user: string
@@ -191,7 +232,12 @@ export interface Presence {
 }
 
 /** `message` is the result of the change; undefined if this device does not have the message. */
-export interface MessageChangeEvent { conversation: ConversationId; seq: number; by: string; message: Message | undefined }
+export interface MessageChangeEvent {
+  conversation: ConversationId
+  seq: number
+  by: string
+  message: Message | undefined
+}
 
 /** How much of a pending message's files is uploaded. Fractions are of bytes, from 0 to 1. */
 export interface UploadProgress {
@@ -344,7 +390,10 @@ export interface KeyBackup extends Loadable<KeyBackupStatus> {
 }
 
 export type Role = 'owner' | 'admin' | 'member'
-export interface Member { userId: string; role: Role }
+export interface Member {
+  userId: string
+  role: Role
+}
 export interface Group {
   groupId: string
   conversationId: ConversationId
@@ -358,13 +407,36 @@ export interface Group {
   custom?: CustomData
 }
 /** Members in ascending order of their ids. `next` is the `after` of the next page; null at the end. */
-export interface MemberPage { members: Member[]; next: string | null }
+export interface MemberPage {
+  members: Member[]
+  next: string | null
+}
 /** The ids of banned users, in ascending order. `next` is as in `MemberPage`. */
-export interface BanPage { users: string[]; next: string | null }
+export interface BanPage {
+  users: string[]
+  next: string | null
+}
 /** `users` are the ids of the blocked users, sorted. */
-export interface BlockList { users: string[]; loading: boolean }
+export interface BlockList {
+  users: string[]
+  loading: boolean
+}
 /** A public profile. `displayName` may be empty. `avatar` is the version of the image, and absent without one. */
-export interface User { userId: string; displayName: string; avatar?: string | undefined; custom?: CustomData }
+export interface User {
+  userId: string
+  displayName: string
+  avatar?: string | undefined
+  custom?: CustomData
+}
 /** A session of this user. Its times are in RFC 3339. */
-export interface Device { deviceId: string; deviceName: string; createdAt: string; lastSeen: string; current: boolean }
-export interface Settings { hideRead: boolean; hidePresence: boolean }
+export interface Device {
+  deviceId: string
+  deviceName: string
+  createdAt: string
+  lastSeen: string
+  current: boolean
+}
+export interface Settings {
+  hideRead: boolean
+  hidePresence: boolean
+}

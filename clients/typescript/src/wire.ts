@@ -4,7 +4,17 @@
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
 import { BinaryReader } from '@bufbuild/protobuf/wire'
 import {
-  ATTACHMENTS_MAX, boundContent, boundCount, boundId, boundMessage, boundName, boundRanges, boundText, boundTime, checkConversationId, TIMER_MS_MAX,
+  ATTACHMENTS_MAX,
+  boundContent,
+  boundCount,
+  boundId,
+  boundMessage,
+  boundName,
+  boundRanges,
+  boundText,
+  boundTime,
+  checkConversationId,
+  TIMER_MS_MAX,
 } from './bounds.js'
 import type { Problem } from './errors.js'
 import './utf8.js'
@@ -12,8 +22,18 @@ import * as pb from './generated/frames_pb.js'
 import { fromHex, toHex, type ConversationId } from './ids.js'
 import { sanitizeMentions } from './mentions.js'
 import {
-  assetId, parseCustom, toAttachments, type Attachment, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload,
-  type MessageOp, type Relation, type SeqRange,
+  assetId,
+  parseCustom,
+  toAttachments,
+  type Attachment,
+  type Change,
+  type ChannelHead,
+  type Message,
+  type OutgoingMessage,
+  type EncryptedPayload,
+  type MessageOp,
+  type Relation,
+  type SeqRange,
 } from './records.js'
 import type { PartialMessage, Presence } from './types.js'
 
@@ -24,7 +44,14 @@ export type ClientFrame =
   /** `predecessor`: the fingerprint of this device's last stored message there, 0 for none. */
   | { type: 'send'; tag: number; message: OutgoingMessage; predecessor: number }
   | { type: 'change'; tag: number; op: MessageOp }
-  | { type: 'confirm'; tag: number; conversation: ConversationId; seq: number; read: boolean; unreadable?: SeqRange[] }
+  | {
+      type: 'confirm'
+      tag: number
+      conversation: ConversationId
+      seq: number
+      read: boolean
+      unreadable?: SeqRange[]
+    }
   | { type: 'confirmChanges'; tag: number; conversation: ConversationId; change: number }
   | { type: 'history'; tag: number; conversation: ConversationId; before: number }
   | { type: 'typing'; conversation: ConversationId; on: boolean }
@@ -35,14 +62,38 @@ export type ClientFrame =
 export type ServerFrame =
   /** `nodes`: addresses of the other nodes, as `host:port`. */
   | { type: 'welcome'; user: string; device: string; node: number; resume: string; nodes: string[] }
-  | { type: 'sent'; tag: number; stored?: { seq: number; at: number; order: number }; problem?: Problem }
+  | {
+      type: 'sent'
+      tag: number
+      stored?: { seq: number; at: number; order: number }
+      problem?: Problem
+    }
   | { type: 'deliver'; messages: Message[] }
   /** The backlog from before this connection has been delivered. */
   | { type: 'caughtUp' }
   | { type: 'channelHeads'; heads: ChannelHead[] }
-  | { type: 'status'; conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
-  | { type: 'confirmed'; tag: number; conversation: ConversationId; read: number; problem?: Problem }
-  | { type: 'page'; tag: number; messages: Message[]; expired: number; last: number; problem?: Problem }
+  | {
+      type: 'status'
+      conversation: ConversationId
+      delivered: number
+      read: number
+      unreadable: SeqRange[]
+    }
+  | {
+      type: 'confirmed'
+      tag: number
+      conversation: ConversationId
+      read: number
+      problem?: Problem
+    }
+  | {
+      type: 'page'
+      tag: number
+      messages: Message[]
+      expired: number
+      last: number
+      problem?: Problem
+    }
   | { type: 'changed'; tag: number; problem?: Problem }
   | { type: 'changes'; changes: Change[] }
   | { type: 'changesConfirmed'; tag: number }
@@ -72,37 +123,81 @@ const MEMBERS_MAX = 1_024
 type ProtoFrame = MessageInitShape<typeof pb.ClientFrameSchema>['frame']
 
 export function encode(frame: ClientFrame): Uint8Array<ArrayBuffer> {
-  const bytes = toBinary(pb.ClientFrameSchema, create(pb.ClientFrameSchema, { frame: toProtoFrame(frame) }))
+  const bytes = toBinary(
+    pb.ClientFrameSchema,
+    create(pb.ClientFrameSchema, { frame: toProtoFrame(frame) }),
+  )
   return bytes as Uint8Array<ArrayBuffer>
 }
 
 function toProtoFrame(frame: ClientFrame): ProtoFrame {
   const tag = 'tag' in frame ? BigInt(frame.tag) : 0n
   switch (frame.type) {
-    case 'hello': return { case: 'hello', value: { token: frame.token, version: 1, resume: frame.resume, nodes: true, background: frame.background ?? false } }
-    case 'background': return { case: 'setBackground', value: { background: frame.background } }
-    case 'send': return { case: 'send', value: toProtoSend(tag, frame.message, frame.predecessor) }
-    case 'change': return { case: 'changeMessage', value: toProtoChange(tag, frame.op) }
+    case 'hello':
+      return {
+        case: 'hello',
+        value: {
+          token: frame.token,
+          version: 1,
+          resume: frame.resume,
+          nodes: true,
+          background: frame.background ?? false,
+        },
+      }
+    case 'background':
+      return { case: 'setBackground', value: { background: frame.background } }
+    case 'send':
+      return { case: 'send', value: toProtoSend(tag, frame.message, frame.predecessor) }
+    case 'change':
+      return { case: 'changeMessage', value: toProtoChange(tag, frame.op) }
     case 'confirm': {
-      const unreadable = frame.unreadable?.map(({ first, last }) => ({ first: BigInt(first), last: BigInt(last) }))
-      return { case: 'confirm', value: { tag, conversation: fromHex(frame.conversation), seq: BigInt(frame.seq), read: frame.read, unreadable } }
+      const unreadable = frame.unreadable?.map(({ first, last }) => ({
+        first: BigInt(first),
+        last: BigInt(last),
+      }))
+      return {
+        case: 'confirm',
+        value: {
+          tag,
+          conversation: fromHex(frame.conversation),
+          seq: BigInt(frame.seq),
+          read: frame.read,
+          unreadable,
+        },
+      }
     }
     case 'confirmChanges':
-      return { case: 'confirmChanges', value: { tag, conversation: fromHex(frame.conversation), change: BigInt(frame.change) } }
+      return {
+        case: 'confirmChanges',
+        value: { tag, conversation: fromHex(frame.conversation), change: BigInt(frame.change) },
+      }
     case 'history': {
       const of = { case: 'conversation' as const, value: fromHex(frame.conversation) }
-      return { case: 'readHistory', value: { tag, of, before: BigInt(frame.before), limit: HISTORY_PAGE_SIZE } }
+      return {
+        case: 'readHistory',
+        value: { tag, of, before: BigInt(frame.before), limit: HISTORY_PAGE_SIZE },
+      }
     }
-    case 'typing': return { case: 'typing', value: { conversation: fromHex(frame.conversation), on: frame.on } }
-    case 'watch': return { case: 'watchPresence', value: { tag, users: frame.users } }
-    case 'ping': return { case: 'ping', value: { tag } }
+    case 'typing':
+      return { case: 'typing', value: { conversation: fromHex(frame.conversation), on: frame.on } }
+    case 'watch':
+      return { case: 'watchPresence', value: { tag, users: frame.users } }
+    case 'ping':
+      return { case: 'ping', value: { tag } }
   }
 }
 
-function toProtoSend(tag: bigint, message: OutgoingMessage, predecessor: number): MessageInitShape<typeof pb.SendSchema> {
+function toProtoSend(
+  tag: bigint,
+  message: OutgoingMessage,
+  predecessor: number,
+): MessageInitShape<typeof pb.SendSchema> {
   const { kind, name } = message.peer
   return {
-    tag, order: BigInt(message.order), predecessor: BigInt(predecessor), messageId: message.id,
+    tag,
+    order: BigInt(message.order),
+    predecessor: BigInt(predecessor),
+    messageId: message.id,
     to: kind === 'direct' ? { case: 'receiver', value: name } : { case: 'group', value: name },
     body: message.sealed ? toEncryptedBody(message, message.sealed) : toProtoBody(message),
   }
@@ -111,20 +206,45 @@ function toProtoSend(tag: bigint, message: OutgoingMessage, predecessor: number)
 function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.MessageBodySchema> {
   const uris = message.files.flatMap((file) => file.uri ?? [])
   return {
-    text: message.text, custom: message.custom ? JSON.stringify(message.custom) : '', clientTimestamp: new Date(message.at).toISOString(),
-    attachment: uris.length > 0, attachmentUris: uris, replyTo: BigInt(message.replyTo), thread: BigInt(message.thread ?? 0),
-    attachments: toAttachments(message.files).map(({ asset, name, type, size }) => ({ asset: fromHex(asset), name, mediaType: type, size: BigInt(size) })),
+    text: message.text,
+    custom: message.custom ? JSON.stringify(message.custom) : '',
+    clientTimestamp: new Date(message.at).toISOString(),
+    attachment: uris.length > 0,
+    attachmentUris: uris,
+    replyTo: BigInt(message.replyTo),
+    thread: BigInt(message.thread ?? 0),
+    attachments: toAttachments(message.files).map(({ asset, name, type, size }) => ({
+      asset: fromHex(asset),
+      name,
+      mediaType: type,
+      size: BigInt(size),
+    })),
     mentions: message.mentions ?? [],
-    relation: message.relation && { ...message.relation, kind: RELATION_KINDS[message.relation.kind], seq: BigInt(message.relation.seq) },
+    relation: message.relation && {
+      ...message.relation,
+      kind: RELATION_KINDS[message.relation.kind],
+      seq: BigInt(message.relation.seq),
+    },
   }
 }
 
-const RELATION_KINDS = { edit: pb.RelationKind.EDIT, reaction: pb.RelationKind.REACTION, unknown: pb.RelationKind.UNSPECIFIED }
+const RELATION_KINDS = {
+  edit: pb.RelationKind.EDIT,
+  reaction: pb.RelationKind.REACTION,
+  unknown: pb.RelationKind.UNSPECIFIED,
+}
 
 function fromProtoRelation({ kind, seq, sender, messageId }: pb.Relation): Relation {
   return {
-    kind: kind === RELATION_KINDS.edit ? 'edit' : kind === RELATION_KINDS.reaction ? 'reaction' : 'unknown',
-    seq: boundCount(seq), sender: boundId(sender), messageId: boundId(messageId),
+    kind:
+      kind === RELATION_KINDS.edit
+        ? 'edit'
+        : kind === RELATION_KINDS.reaction
+          ? 'reaction'
+          : 'unknown',
+    seq: boundCount(seq),
+    sender: boundId(sender),
+    messageId: boundId(messageId),
   }
 }
 
@@ -132,15 +252,24 @@ function fromProtoRelation({ kind, seq, sender, messageId }: pb.Relation): Relat
  * Only the asset paths are sent in plaintext, so that members may fetch them. File names stay
  * inside the ciphertext.
  */
-function toEncryptedBody({ files, at, relation }: OutgoingMessage, { epoch, message, handshake }: EncryptedPayload): MessageInitShape<typeof pb.MessageBodySchema> {
+function toEncryptedBody(
+  { files, at, relation }: OutgoingMessage,
+  { epoch, message, handshake }: EncryptedPayload,
+): MessageInitShape<typeof pb.MessageBodySchema> {
   if (handshake) {
     const value = { ...handshake, change: BigInt(handshake.change) }
     return { sealed: { epoch: BigInt(epoch), content: { case: 'handshake', value } } }
   }
   const uris = files.flatMap((file) => file.uri?.split('#')[0] ?? []).filter(assetId)
   return {
-    clientTimestamp: new Date(at).toISOString(), attachment: uris.length > 0, attachmentUris: uris,
-    sealed: { epoch: BigInt(epoch), content: { case: 'message', value: message ?? new Uint8Array() }, silent: relation !== undefined },
+    clientTimestamp: new Date(at).toISOString(),
+    attachment: uris.length > 0,
+    attachmentUris: uris,
+    sealed: {
+      epoch: BigInt(epoch),
+      content: { case: 'message', value: message ?? new Uint8Array() },
+      silent: relation !== undefined,
+    },
   }
 }
 
@@ -151,30 +280,56 @@ export function encodeBody(message: OutgoingMessage): Uint8Array {
 
 function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undefined {
   if (files.length === 0) return undefined
-  return files.slice(0, ATTACHMENTS_MAX).map(({ asset, name, mediaType, size }) => ({ asset: toHex(asset), name, type: mediaType, size: Number(size) }))
+  return files
+    .slice(0, ATTACHMENTS_MAX)
+    .map(({ asset, name, mediaType, size }) => ({
+      asset: toHex(asset),
+      name,
+      type: mediaType,
+      size: Number(size),
+    }))
 }
 
 /** @internal Ignores `system`, which the cluster cannot check inside a ciphertext. */
-export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'mentions' | 'relation'> {
-  const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } = fromBinary(pb.MessageBodySchema, bytes)
-  if (relation) return { text: boundText(text), uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
+export function decodeBody(
+  bytes: Uint8Array,
+): Pick<
+  Message,
+  'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'mentions' | 'relation'
+> {
+  const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } =
+    fromBinary(pb.MessageBodySchema, bytes)
+  if (relation)
+    return { text: boundText(text), uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
   return boundContent({
-    text, custom: parseCustom(custom), uris: attachmentUris, attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo),
-    mentions: sanitizeMentions(mentions), thread: Number(thread) || undefined,
+    text,
+    custom: parseCustom(custom),
+    uris: attachmentUris,
+    attachments: fromProtoAttachments(attachments),
+    replyTo: Number(replyTo),
+    mentions: sanitizeMentions(mentions),
+    thread: Number(thread) || undefined,
   })
 }
 
-function toProtoChange(tag: bigint, op: MessageOp): MessageInitShape<typeof pb.ChangeMessageSchema> {
+function toProtoChange(
+  tag: bigint,
+  op: MessageOp,
+): MessageInitShape<typeof pb.ChangeMessageSchema> {
   const { kind, text } = op
   return {
-    tag, conversation: fromHex(op.conversation), seq: BigInt(op.seq), changeId: op.id,
+    tag,
+    conversation: fromHex(op.conversation),
+    seq: BigInt(op.seq),
+    changeId: op.id,
     op: kind === 'delete' ? { case: 'delete', value: {} } : { case: kind, value: text },
   }
 }
 
 /** An empty message has two bytes, and takes a kilobyte once it is decoded. So they are counted first. */
 function checkFrameSize(bytes: Uint8Array): void {
-  if (bytes.length > FRAME_BYTES_MAX) throw new RangeError(`frame of ${bytes.length} bytes exceeds the limit`)
+  if (bytes.length > FRAME_BYTES_MAX)
+    throw new RangeError(`frame of ${bytes.length} bytes exceeds the limit`)
   const frame = new BinaryReader(bytes)
   let items = 0
   while (frame.pos < frame.len) {
@@ -187,7 +342,8 @@ function checkFrameSize(bytes: Uint8Array): void {
     while (content.pos < content.len) {
       content.skip(content.tag()[1])
       items += 1
-      if (items > FRAME_ITEMS_MAX) throw new RangeError(`frame has more than ${FRAME_ITEMS_MAX} items`)
+      if (items > FRAME_ITEMS_MAX)
+        throw new RangeError(`frame has more than ${FRAME_ITEMS_MAX} items`)
     }
   }
 }
@@ -199,50 +355,111 @@ export function decode(bytes: Uint8Array): ServerFrame {
   switch (frame.case) {
     case 'welcome': {
       const { user, device, node, resume, nodes } = frame.value
-      return { type: 'welcome', user, device: formatDeviceId(device), node: Number(node), resume, nodes }
+      return {
+        type: 'welcome',
+        user,
+        device: formatDeviceId(device),
+        node: Number(node),
+        resume,
+        nodes,
+      }
     }
-    case 'sent': return decodeSent(frame.value)
-    case 'deliver': return { type: 'deliver', messages: frame.value.messages.map(message) }
-    case 'caughtUp': return { type: 'caughtUp' }
-    case 'channelHeads': return { type: 'channelHeads', heads: frame.value.heads.map(decodeChannelHead) }
+    case 'sent':
+      return decodeSent(frame.value)
+    case 'deliver':
+      return { type: 'deliver', messages: frame.value.messages.map(message) }
+    case 'caughtUp':
+      return { type: 'caughtUp' }
+    case 'channelHeads':
+      return { type: 'channelHeads', heads: frame.value.heads.map(decodeChannelHead) }
     case 'status': {
       const { conversation, delivered, read } = frame.value
       const unreadable = boundRanges(frame.value.unreadable)
-      return { type: 'status', conversation: toHex(conversation), delivered: boundCount(delivered), read: boundCount(read), unreadable }
+      return {
+        type: 'status',
+        conversation: toHex(conversation),
+        delivered: boundCount(delivered),
+        read: boundCount(read),
+        unreadable,
+      }
     }
     case 'confirmed': {
       const { tag, conversation, read, problem } = frame.value
-      return { type: 'confirmed', tag: boundCount(tag), conversation: toHex(conversation), read: boundCount(read), ...optionalProblem(problem) }
+      return {
+        type: 'confirmed',
+        tag: boundCount(tag),
+        conversation: toHex(conversation),
+        read: boundCount(read),
+        ...optionalProblem(problem),
+      }
     }
     case 'historyPage': {
       const { tag, messages, expired, lastSeq, problem } = frame.value
-      const page = { messages: messages.map(message), expired: boundCount(expired), last: boundCount(lastSeq) }
+      const page = {
+        messages: messages.map(message),
+        expired: boundCount(expired),
+        last: boundCount(lastSeq),
+      }
       return { type: 'page', tag: boundCount(tag), ...page, ...optionalProblem(problem) }
     }
-    case 'changed': return { type: 'changed', tag: boundCount(frame.value.tag), ...optionalProblem(frame.value.problem) }
-    case 'changes': return { type: 'changes', changes: frame.value.changes.map(change) }
-    case 'changesConfirmed': return { type: 'changesConfirmed', tag: boundCount(frame.value.tag) }
-    case 'typing': return { type: 'typing', conversation: toHex(frame.value.conversation), user: boundId(frame.value.user), on: frame.value.on }
-    case 'presence': return { type: 'presence', users: frame.value.users.map(decodePresence) }
+    case 'changed':
+      return {
+        type: 'changed',
+        tag: boundCount(frame.value.tag),
+        ...optionalProblem(frame.value.problem),
+      }
+    case 'changes':
+      return { type: 'changes', changes: frame.value.changes.map(change) }
+    case 'changesConfirmed':
+      return { type: 'changesConfirmed', tag: boundCount(frame.value.tag) }
+    case 'typing':
+      return {
+        type: 'typing',
+        conversation: toHex(frame.value.conversation),
+        user: boundId(frame.value.user),
+        on: frame.value.on,
+      }
+    case 'presence':
+      return { type: 'presence', users: frame.value.users.map(decodePresence) }
     case 'partial': {
       const { conversation, user, messageId, text } = frame.value
-      return { type: 'partial', partial: { conversation: toHex(conversation), sender: boundId(user), messageId: boundId(messageId), text: boundText(text) } }
+      return {
+        type: 'partial',
+        partial: {
+          conversation: toHex(conversation),
+          sender: boundId(user),
+          messageId: boundId(messageId),
+          text: boundText(text),
+        },
+      }
     }
-    case 'newGroup': return { type: 'newGroup', conversation: toHex(frame.value.conversation) }
-    case 'left': return { type: 'left', conversation: toHex(frame.value.conversation) }
-    case 'resume': return { type: 'resume', token: frame.value.token }
-    case 'goAway': return { type: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
-    case 'nodes': return { type: 'nodes', nodes: frame.value.addresses }
-    case 'pong': return { type: 'pong', tag: boundCount(frame.value.tag) }
-    case 'problem': return { type: 'problem', problem: problem(frame.value) }
-    default: return { type: 'other' }
+    case 'newGroup':
+      return { type: 'newGroup', conversation: toHex(frame.value.conversation) }
+    case 'left':
+      return { type: 'left', conversation: toHex(frame.value.conversation) }
+    case 'resume':
+      return { type: 'resume', token: frame.value.token }
+    case 'goAway':
+      return { type: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
+    case 'nodes':
+      return { type: 'nodes', nodes: frame.value.addresses }
+    case 'pong':
+      return { type: 'pong', tag: boundCount(frame.value.tag) }
+    case 'problem':
+      return { type: 'problem', problem: problem(frame.value) }
+    default:
+      return { type: 'other' }
   }
 }
 
 function decodeSent({ tag, result }: pb.Sent): ServerFrame {
   if (result.case === 'stored') {
     const { seq, atMs, order } = result.value
-    return { type: 'sent', tag: boundCount(tag), stored: { seq: boundCount(seq), at: boundTime(atMs), order: boundCount(order) } }
+    return {
+      type: 'sent',
+      tag: boundCount(tag),
+      stored: { seq: boundCount(seq), at: boundTime(atMs), order: boundCount(order) },
+    }
   }
   return { type: 'sent', tag: boundCount(tag), ...optionalProblem(result.value) }
 }
@@ -251,14 +468,37 @@ function optionalProblem(error: pb.Problem | undefined): { problem?: Problem } {
   return error ? { problem: problem(error) } : {}
 }
 
-function problem({ code, detail, retryable, retryAfterMs, unknown, expected }: pb.Problem): Problem {
-  return { code, detail: boundText(detail), retryable, retryAfter: boundCount(retryAfterMs, TIMER_MS_MAX), unknown, expected: boundCount(expected) }
+function problem({
+  code,
+  detail,
+  retryable,
+  retryAfterMs,
+  unknown,
+  expected,
+}: pb.Problem): Problem {
+  return {
+    code,
+    detail: boundText(detail),
+    retryable,
+    retryAfter: boundCount(retryAfterMs, TIMER_MS_MAX),
+    unknown,
+    expected: boundCount(expected),
+  }
 }
 
-function decodeChannelHead({ conversation, group, lastSeq, lastChange, read }: pb.ChannelHead): ChannelHead {
+function decodeChannelHead({
+  conversation,
+  group,
+  lastSeq,
+  lastChange,
+  read,
+}: pb.ChannelHead): ChannelHead {
   return {
-    conversation: checkConversationId(toHex(conversation)), group: boundId(group),
-    last: boundCount(lastSeq), lastChange: boundCount(lastChange), read: boundCount(read),
+    conversation: checkConversationId(toHex(conversation)),
+    group: boundId(group),
+    last: boundCount(lastSeq),
+    lastChange: boundCount(lastChange),
+    read: boundCount(read),
   }
 }
 
@@ -269,30 +509,55 @@ function decodePresence({ user, online, lastSeenMs, problem }: pb.UserPresence):
 function message(from: pb.Message): Message {
   const { body, state } = from
   return boundMessage({
-    conversation: toHex(from.conversation), seq: Number(from.seq), sender: from.sender,
-    peer: from.group ? { kind: 'group', name: from.group } : { kind: 'direct', name: from.receiver },
-    messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
-    attachments: fromProtoAttachments(body?.attachments), custom: parseCustom(body?.custom), system: body?.system || undefined,
-    replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
-    mentions: sanitizeMentions(body?.mentions), thread: Number(body?.thread) || undefined, replyCount: Number(state?.replies) || undefined,
+    conversation: toHex(from.conversation),
+    seq: Number(from.seq),
+    sender: from.sender,
+    peer: from.group
+      ? { kind: 'group', name: from.group }
+      : { kind: 'direct', name: from.receiver },
+    messageId: from.messageId,
+    at: Number(from.atMs),
+    text: body?.text ?? '',
+    uris: body?.attachmentUris ?? [],
+    attachments: fromProtoAttachments(body?.attachments),
+    custom: parseCustom(body?.custom),
+    system: body?.system || undefined,
+    replyTo: Number(body?.replyTo ?? 0),
+    edits: state?.edits ?? 0,
+    deleted: state?.deleted ?? false,
+    mentions: sanitizeMentions(body?.mentions),
+    thread: Number(body?.thread) || undefined,
+    replyCount: Number(state?.replies) || undefined,
     reactions: state?.reactions ?? [],
-    chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
+    chain: toHex(from.chain),
+    device: formatDeviceId(from.device),
+    ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
     ...(body?.sealed?.silent && { silent: true }),
   })
 }
 
-function formatDeviceId(device: bigint): string { return device.toString(16).padStart(16, '0') }
+function formatDeviceId(device: bigint): string {
+  return device.toString(16).padStart(16, '0')
+}
 
 function sealed({ epoch, content }: pb.Sealed): EncryptedPayload {
-  if (content.case !== 'handshake') return { epoch: boundCount(epoch), message: content.value ?? new Uint8Array() }
+  if (content.case !== 'handshake')
+    return { epoch: boundCount(epoch), message: content.value ?? new Uint8Array() }
   const { commit, welcome, groupInfo, change } = content.value
-  return { epoch: boundCount(epoch), handshake: { commit, welcome, groupInfo, change: boundCount(change) } }
+  return {
+    epoch: boundCount(epoch),
+    handshake: { commit, welcome, groupInfo, change: boundCount(change) },
+  }
 }
 
 function change(from: pb.Change): Change {
   return {
-    conversation: checkConversationId(toHex(from.conversation)), number: boundCount(from.number), after: boundCount(from.after),
-    by: boundId(from.by), at: boundTime(from.atMs), what: decodeChangeKind(from.kind?.kind),
+    conversation: checkConversationId(toHex(from.conversation)),
+    number: boundCount(from.number),
+    after: boundCount(from.after),
+    by: boundId(from.by),
+    at: boundTime(from.atMs),
+    what: decodeChangeKind(from.kind?.kind),
   }
 }
 
@@ -301,18 +566,32 @@ function decodeChangeKind(what: pb.ChangeKind['kind'] | undefined): Change['what
     case 'edited': {
       const { seq, text, metadata } = what.value
       return {
-        kind: 'edited', seq: boundCount(seq), ...(text !== undefined && { text: boundText(text) }),
+        kind: 'edited',
+        seq: boundCount(seq),
+        ...(text !== undefined && { text: boundText(text) }),
         ...(metadata?.custom !== undefined && { custom: parseCustom(metadata.custom) ?? null }),
         ...(metadata?.setsMentions && { mentions: sanitizeMentions(metadata.mentions) ?? [] }),
       }
     }
-    case 'deleted': return { kind: 'deleted', seq: boundCount(what.value) }
-    case 'reacted': return { kind: 'reacted', seq: boundCount(what.value.seq), text: boundName(what.value.reaction) }
-    case 'renamed': return { kind: 'renamed', name: boundName(what.value) }
-    case 'roleSet': return { kind: 'role', member: boundId(what.value.member), role: what.value.role }
-    case 'added': return { kind: 'added', members: what.value.members.slice(0, MEMBERS_MAX).map(boundId) }
-    case 'removed': return { kind: 'removed', member: boundId(what.value.member) }
-    case 'retentionSet': return { kind: 'retention', seconds: boundCount(what.value.seconds) }
-    default: return { kind: 'unknown' }
+    case 'deleted':
+      return { kind: 'deleted', seq: boundCount(what.value) }
+    case 'reacted':
+      return {
+        kind: 'reacted',
+        seq: boundCount(what.value.seq),
+        text: boundName(what.value.reaction),
+      }
+    case 'renamed':
+      return { kind: 'renamed', name: boundName(what.value) }
+    case 'roleSet':
+      return { kind: 'role', member: boundId(what.value.member), role: what.value.role }
+    case 'added':
+      return { kind: 'added', members: what.value.members.slice(0, MEMBERS_MAX).map(boundId) }
+    case 'removed':
+      return { kind: 'removed', member: boundId(what.value.member) }
+    case 'retentionSet':
+      return { kind: 'retention', seconds: boundCount(what.value.seconds) }
+    default:
+      return { kind: 'unknown' }
   }
 }

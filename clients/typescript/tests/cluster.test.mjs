@@ -13,33 +13,65 @@ import { createServerClient } from '@synod/sdk/server'
 import { bundle, startApp } from './phone.mjs'
 import { PORT_BASE, REPOSITORY, run, startNode, TIMEOUT_MS, until } from './support.mjs'
 
-const EVENTS = ['message', 'sent', 'updated', 'deleted', 'reaction', 'partial', 'typing', 'presence', 'receipt', 'conversation', 'connection', 'session', 'error']
+const EVENTS = [
+  'message',
+  'sent',
+  'updated',
+  'deleted',
+  'reaction',
+  'partial',
+  'typing',
+  'presence',
+  'receipt',
+  'conversation',
+  'connection',
+  'session',
+  'error',
+]
 const issuer = generateKeyPairSync('ed25519')
 const clients = []
 let directory, node, synod
 
 function jwt(claims, seconds) {
   const now = Math.floor(Date.now() / 1_000)
-  const parts = [{ alg: 'EdDSA', typ: 'JWT' }, { iss: 'https://id.example.com', aud: 'synod', iat: now, exp: now + seconds, ...claims }]
-  const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.')
+  const parts = [
+    { alg: 'EdDSA', typ: 'JWT' },
+    { iss: 'https://id.example.com', aud: 'synod', iat: now, exp: now + seconds, ...claims },
+  ]
+  const signed = parts
+    .map((part) => Buffer.from(JSON.stringify(part)).toString('base64url'))
+    .join('.')
   return `${signed}.${sign(null, Buffer.from(signed), issuer.privateKey).toString('base64url')}`
 }
 
 /** Connects a user. `client.log` has its events, and `client.gets` waits for one. */
 async function connect(userId, options = {}) {
   if (!options.token) await synod.putUser(userId)
-  const client = await createClient({ url: node.url, ca: node.ca, userId, token: () => synod.createSession(userId), ...options })
+  const client = await createClient({
+    url: node.url,
+    ca: node.ca,
+    userId,
+    token: () => synod.createSession(userId),
+    ...options,
+  })
   clients.push(client)
   const log = Object.fromEntries(EVENTS.map((type) => [type, []]))
   for (const type of EVENTS) client.on(type, (event) => log[type].push(event))
-  const gets = (type, matches = () => true) => until(() => `${userId} gets ${type} ${matches}; so far ${JSON.stringify(log[type])}`, () => log[type].find(matches))
+  const gets = (type, matches = () => true) =>
+    until(
+      () => `${userId} gets ${type} ${matches}; so far ${JSON.stringify(log[type])}`,
+      () => log[type].find(matches),
+    )
   await until(`${userId} is online`, () => client.connection.getSnapshot().status === 'online')
   return Object.assign(client, { log, gets })
 }
 
 const bytesOf = async (blob) => Buffer.from(await blob.arrayBuffer())
 const payloads = ({ messages }) => messages.flatMap(({ payload }) => payload)
-const rowOf = async (client, peer) => (await client.conversations.load()).conversations.find(({ id }) => id === client.conversationId(peer))
+const rowOf = async (client, peer) =>
+  (await client.conversations.load()).conversations.find(
+    ({ id }) => id === client.conversationId(peer),
+  )
 
 async function collect(iterable) {
   const all = []
@@ -50,10 +82,21 @@ async function collect(iterable) {
 describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), 'synod-sdk-'))
-    await writeFile(join(directory, 'issuer.pem'), issuer.publicKey.export({ type: 'spki', format: 'pem' }))
-    node = await startNode(directory, PORT_BASE, '[[auth.issuers]]\nissuer = "https://id.example.com"\naudience = "synod"\nkeys = "issuer.pem"\n')
+    await writeFile(
+      join(directory, 'issuer.pem'),
+      issuer.publicKey.export({ type: 'spki', format: 'pem' }),
+    )
+    node = await startNode(
+      directory,
+      PORT_BASE,
+      '[[auth.issuers]]\nissuer = "https://id.example.com"\naudience = "synod"\nkeys = "issuer.pem"\n',
+    )
     // Nothing listens on the first address.
-    synod = createServerClient({ url: [`https://127.0.0.1:${PORT_BASE + 9}`, node.url], ca: node.ca, apiKey: node.apiKey })
+    synod = createServerClient({
+      url: [`https://127.0.0.1:${PORT_BASE + 9}`, node.url],
+      ca: node.ca,
+      apiKey: node.apiKey,
+    })
   })
   after(async () => {
     await Promise.all(clients.map((client) => client.close()))
@@ -65,7 +108,10 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   test('events say what changed, and timelines show it', async () => {
     const [ann, ben] = [await connect('auth0|ann'), await connect(`b/${'e'.repeat(251)}%n`)]
     const [toAnn, toBen] = [direct(ann.userId), direct(ben.userId)]
-    const sent = await ann.send(toBen, 'hello', { custom: { order: 7 }, files: [new File(['bytes'], 'a.txt', { type: 'text/plain' })] })
+    const sent = await ann.send(toBen, 'hello', {
+      custom: { order: 7 },
+      files: [new File(['bytes'], 'a.txt', { type: 'text/plain' })],
+    })
     const { message } = await ben.gets('message')
     assert.deepEqual([message.seq, message.peer, message.custom], [sent.seq, toAnn, { order: 7 }])
     assert.equal(await (await ben.download(message.uris[0])).text(), 'bytes')
@@ -79,26 +125,51 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     await ben.gets('updated', (event) => event.message.text === 'hello again')
     await ben.react(message, '👍')
     await ann.gets('reaction', ({ reaction, by }) => reaction === '👍' && by === ben.userId)
-    await assert.rejects(ben.edit(message, 'not mine'), { name: 'SynodError', code: 'not_allowed', retryable: false })
+    await assert.rejects(ben.edit(message, 'not mine'), {
+      name: 'SynodError',
+      code: 'not_allowed',
+      retryable: false,
+    })
 
     const timeline = ben.timeline(toAnn)
     timeline.subscribe(() => {})
-    await ann.stream(toBen, (async function* () {
-      yield 'so far'
-      await until('the partial is shown', () => timeline.getSnapshot().partials[0]?.text === 'so far')
-      yield ', so good'
-    })())
-    await synod.asUser(ann.userId).send({ receiverId: ben.userId, messageText: 'shipped', system: true })
+    await ann.stream(
+      toBen,
+      (async function* () {
+        yield 'so far'
+        await until(
+          'the partial is shown',
+          () => timeline.getSnapshot().partials[0]?.text === 'so far',
+        )
+        yield ', so good'
+      })(),
+    )
+    await synod
+      .asUser(ann.userId)
+      .send({ receiverId: ben.userId, messageText: 'shipped', system: true })
     await ann.delete(sent)
     await ben.gets('deleted')
     const { messages, partials } = await timeline.load()
-    assert.deepEqual(messages.map(({ text, system, custom }) => [text, system, custom]), [['', undefined, undefined], ['so far, so good', undefined, undefined], ['shipped', true, undefined]])
+    assert.deepEqual(
+      messages.map(({ text, system, custom }) => [text, system, custom]),
+      [
+        ['', undefined, undefined],
+        ['so far, so good', undefined, undefined],
+        ['shipped', true, undefined],
+      ],
+    )
     assert.deepEqual(partials, [])
     await ann.gets('message', ({ own }) => own)
-    assert.deepEqual([ann.log.message.length, ben.log.message.length, ann.log.sent.length], [1, 3, 2])
+    assert.deepEqual(
+      [ann.log.message.length, ben.log.message.length, ann.log.sent.length],
+      [1, 3, 2],
+    )
 
     const team = await ann.createGroup('Team', [ben.userId])
-    await ben.gets('conversation', ({ type, conversation }) => type === 'added' && conversation.peer.name === team.name)
+    await ben.gets(
+      'conversation',
+      ({ type, conversation }) => type === 'added' && conversation.peer.name === team.name,
+    )
     await ann.removeMember(team.name, ben.userId)
     await ben.gets('conversation', ({ type }) => type === 'left')
     assert.deepEqual([...ann.log.error, ...ben.log.error], [])
@@ -109,20 +180,37 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     const news = await max.createChannel('News')
     const first = await max.send(news, 'before nia joined')
     await max.addMembers(news.name, ['nia'])
-    assert.deepEqual(await max.listMembers(news.name, { after: 'max' }), { members: [{ userId: 'nia', role: 'member' }], next: null })
-    const listed = (what, matches) => until(what, async () => (await nia.conversations.load()).conversations.find(matches))
-    const { kind, memberCount, canPost } = await listed('nia has the channel', ({ title, headAt }) => title === 'News' && headAt)
+    assert.deepEqual(await max.listMembers(news.name, { after: 'max' }), {
+      members: [{ userId: 'nia', role: 'member' }],
+      next: null,
+    })
+    const listed = (what, matches) =>
+      until(what, async () => (await nia.conversations.load()).conversations.find(matches))
+    const { kind, memberCount, canPost } = await listed(
+      'nia has the channel',
+      ({ title, headAt }) => title === 'News' && headAt,
+    )
     assert.deepEqual([kind, memberCount, canPost], ['channel', 2, false])
 
     const second = await max.send(news, 'live')
     await nia.gets('message', ({ message }) => message.seq === second.seq)
-    assert.deepEqual((await nia.timeline(news).load()).messages.map(({ text }) => text), ['before nia joined', 'live'])
+    assert.deepEqual(
+      (await nia.timeline(news).load()).messages.map(({ text }) => text),
+      ['before nia joined', 'live'],
+    )
     nia.markRead(second)
-    await until('the read marker is stored', async () => (await synod.asUser('nia').listConversations()).conversations[0]?.read === second.seq)
+    await until(
+      'the read marker is stored',
+      async () =>
+        (await synod.asUser('nia').listConversations()).conversations[0]?.read === second.seq,
+    )
     await nia.react(first, '👍')
     await max.gets('reaction', ({ by }) => by === 'nia')
 
-    await assert.rejects(nia.send(news, 'mine', { messageId: 'mine' }), { code: 'posting_not_allowed', retryable: false })
+    await assert.rejects(nia.send(news, 'mine', { messageId: 'mine' }), {
+      code: 'posting_not_allowed',
+      retryable: false,
+    })
     await max.setRole(news.name, 'nia', 'admin')
     await listed('nia may post', (conversation) => conversation.canPost)
     await nia.retry('mine')
@@ -147,7 +235,10 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     const error = await synod.putUser('cy', { custom: 5 }).catch((error) => error)
     assert.ok(error instanceof SynodError && error.requestId)
     assert.deepEqual([error.code, error.status, error.field], ['invalid_request', 400, 'custom'])
-    await assert.rejects(createClient({ url: node.url, userId: 'cy', token: () => synod.createSession('cy') }), /certificate/)
+    await assert.rejects(
+      createClient({ url: node.url, userId: 'cy', token: () => synod.createSession('cy') }),
+      /certificate/,
+    )
 
     await synod.suspendUser('cy')
     await cy.gets('connection', ({ error }) => error?.code === 'suspended')
@@ -157,20 +248,34 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
 
   test('a stored session keeps its device and keys, and an ended one is replaced', async () => {
     const [storage, reasons] = [memoryStorage(), []]
-    const token = ({ reason }) => { reasons.push(reason); return synod.createSession('eve') }
+    const token = ({ reason }) => {
+      reasons.push(reason)
+      return synod.createSession('eve')
+    }
     await synod.putUser('eve')
     const [first, fay] = [await connect('eve', { storage, token }), await connect('fay')]
     await fay.send(direct('eve'), 'in the clear')
-    await until('encryption is possible', () => fay.encrypt(direct('eve')).then(() => true, (error) => assert.equal(error.code, 'no_reader')))
+    await until('encryption is possible', () =>
+      fay.encrypt(direct('eve')).then(
+        () => true,
+        (error) => assert.equal(error.code, 'no_reader'),
+      ),
+    )
     await fay.send(direct('eve'), 'before')
-    await first.gets('message', ({ message }) => message.text === 'before' && message.encryption === 'opened')
+    await first.gets(
+      'message',
+      ({ message }) => message.text === 'before' && message.encryption === 'opened',
+    )
     await first.close()
     await fay.send(direct('eve'), 'while closed', { custom: { secret: 1 } })
     const second = await connect('eve', { storage, token })
     await second.gets('message', ({ message }) => message.custom?.secret === 1)
     assert.deepEqual(reasons, ['start'])
     await synod.signOutUser('eve')
-    await until('a new session is in use', () => second.log.connection.filter(({ status }) => status === 'online').length > 1)
+    await until(
+      'a new session is in use',
+      () => second.log.connection.filter(({ status }) => status === 'online').length > 1,
+    )
     await second.send(direct('fay'), 'from a new device')
     await fay.gets('message', ({ message }) => message.text === 'from a new device')
     assert.deepEqual(reasons, ['start', 'rejected'])
@@ -178,21 +283,33 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
 
   test('the token of an issuer is renewed on the live connection', async () => {
     const reasons = []
-    const gus = await connect('gus@example.com', { token: ({ reason, installationId }) => jwt({ sub: 'gus@example.com', device: installationId, jti: `${reasons.push(reason)}` }, 10) })
+    const gus = await connect('gus@example.com', {
+      token: ({ reason, installationId }) =>
+        jwt({ sub: 'gus@example.com', device: installationId, jti: `${reasons.push(reason)}` }, 10),
+    })
     // The third request comes after the first token has expired.
     await until('two renewals', () => reasons.length >= 3)
     await gus.send(direct(gus.userId), 'still here')
-    assert.deepEqual(gus.log.connection.map(({ status }) => status), ['online'])
+    assert.deepEqual(
+      gus.log.connection.map(({ status }) => status),
+      ['online'],
+    )
     assert.equal((await gus.listDevices()).length, 1)
   })
 
   test('a bot with empty storage answers each message once, whenever it dies', async () => {
     const hal = await connect('hal')
     const handled = []
-    const answer = (bot, message) => { handled.push(message.text); return bot.send(message.peer, `re ${message.text}`, { replyTo: message.seq }) }
+    const answer = (bot, message) => {
+      handled.push(message.text)
+      return bot.send(message.peer, `re ${message.text}`, { replyTo: message.seq })
+    }
     const first = await connect('bot')
     // It dies after answering the second message, with that one unread and the third delivered.
-    first.consume(async (message) => { await answer(first, message); if (message.text === 'two') await new Promise(() => {}) })
+    first.consume(async (message) => {
+      await answer(first, message)
+      if (message.text === 'two') await new Promise(() => {})
+    })
     for (const text of ['one', 'two', 'three']) await hal.send(direct('bot'), text)
     await hal.gets('message', ({ message }) => message.text === 're two')
     await first.gets('message', ({ message }) => message.text === 'three')
@@ -201,22 +318,39 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     const second = await connect('bot')
     second.consume((message) => answer(second, message))
     await (await connect('ida')).send(direct('bot'), 'five')
-    await until(() => `all are handled: ${handled}`, () => handled.includes('four') && handled.includes('five'))
-    assert.deepEqual(handled.filter((text) => text !== 'five'), ['one', 'two', 'three', 'four'])
+    await until(
+      () => `all are handled: ${handled}`,
+      () => handled.includes('four') && handled.includes('five'),
+    )
+    assert.deepEqual(
+      handled.filter((text) => text !== 'five'),
+      ['one', 'two', 'three', 'four'],
+    )
   })
 
   test('the feed resumes at a stored cursor, and a user can be exported and deleted', async () => {
     const stop = new AbortController()
     let cursor
-    for await (const _ of synod.events({ signal: stop.signal, onCursor(next) { cursor = next; stop.abort() } })) continue
+    for await (const _ of synod.events({
+      signal: stop.signal,
+      onCursor(next) {
+        cursor = next
+        stop.abort()
+      },
+    }))
+      continue
     for (const user of ['joe', 'kim']) await synod.putUser(user)
-    const { canonicalId } = await synod.asUser('joe').send({ receiverId: 'kim', messageText: 'while away' })
+    const { canonicalId } = await synod
+      .asUser('joe')
+      .send({ receiverId: 'kim', messageText: 'while away' })
     await synod.asUser('kim').react(canonicalId, '👍')
-    for await (const { type, data } of synod.events({ cursor })) if (type === 'message.created' && data.messageText === 'while away') break
+    for await (const { type, data } of synod.events({ cursor }))
+      if (type === 'message.created' && data.messageText === 'while away') break
     assert.match(await (await synod.exportUser('joe')).text(), /while away/)
     await synod.deleteUser('joe', { messages: 'erase' })
     const found = []
-    for await (const { userId, state } of synod.users({ prefix: 'kim' })) found.push([userId, state])
+    for await (const { userId, state } of synod.users({ prefix: 'kim' }))
+      found.push([userId, state])
     assert.deepEqual(found, [['kim', 'active']])
   })
 
@@ -231,32 +365,62 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     assert.deepEqual(await ned.unreadTotal(), { messages: 63, conversations: 1, capped: false })
     const first = await ned.listThread(root, { limit: 2 })
     const second = await ned.listThread(root, { after: first.next })
-    assert.deepEqual([first.messages.map(({ seq }) => seq), first.messages[0].replyCount, second.messages.map(({ seq }) => seq), second.next], [[1, 2], 2, [63], null])
+    assert.deepEqual(
+      [
+        first.messages.map(({ seq }) => seq),
+        first.messages[0].replyCount,
+        second.messages.map(({ seq }) => seq),
+        second.next,
+      ],
+      [[1, 2], 2, [63], null],
+    )
 
     await mia.updateMessage(root, { custom: { state: 'done' }, mentions: ['ned'] })
     const { message } = await ned.gets('updated')
-    assert.deepEqual([message.text, message.custom, message.mentions], ['root', { state: 'done' }, ['ned']])
+    assert.deepEqual(
+      [message.text, message.custom, message.mentions],
+      ['root', { state: 'done' }, ['ned']],
+    )
     await mia.gets('updated', (event) => event.message.custom.state === 'done')
     await mia.updateMessage(root, { custom: null, mentions: null })
-    await ned.gets('updated', (event) => event.message.text === 'root' && !event.message.custom && !event.message.mentions)
+    await ned.gets(
+      'updated',
+      (event) => event.message.text === 'root' && !event.message.custom && !event.message.mentions,
+    )
     await ned.react(root, 'spam')
     await mia.removeReaction(root, 'ned')
-    await ned.gets('reaction', (event) => event.reaction === '' && event.message.reactions.length === 0)
+    await ned.gets(
+      'reaction',
+      (event) => event.reaction === '' && event.message.reactions.length === 0,
+    )
 
     await Promise.all([ned.pin(team), ned.archive(team)])
     const other = await connect('ned')
-    await until('the other device has both flags', async () => (await rowOf(other, team))?.pinned && (await rowOf(other, team)).archived)
+    await until(
+      'the other device has both flags',
+      async () => (await rowOf(other, team))?.pinned && (await rowOf(other, team)).archived,
+    )
     const thread = await other.thread(team, root.seq).load()
-    assert.deepEqual([thread.root.replyCount, thread.replies.map(({ text }) => text)], [2, ['first reply', 'second reply']])
+    assert.deepEqual(
+      [thread.root.replyCount, thread.replies.map(({ text }) => text)],
+      [2, ['first reply', 'second reply']],
+    )
     await Promise.all([other.unpin(team), other.unarchive(team)])
     ned.reconnect()
-    await until('the flags are gone', async () => !(await rowOf(ned, team)).pinned && !(await rowOf(ned, team)).archived)
+    await until(
+      'the flags are gone',
+      async () => !(await rowOf(ned, team)).pinned && !(await rowOf(ned, team)).archived,
+    )
   })
 
   test('posts from before joining a channel are not unread', async () => {
     const [owner, reader] = [await connect('ola'), await connect('pat')]
     const news = await owner.createChannel('News')
-    const old = [await owner.send(news, 'one'), await owner.send(news, 'two'), await owner.send(news, 'three')]
+    const old = [
+      await owner.send(news, 'one'),
+      await owner.send(news, 'two'),
+      await owner.send(news, 'three'),
+    ]
     await owner.addMembers(news.name, ['pat'])
     await until('the channel is listed and live', async () => {
       const row = await rowOf(reader, news)
@@ -277,21 +441,38 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     const bytes = Buffer.from([0, 0xff, 0xc3, 0x28, 13, 10])
     const padded = Uint8Array.from([1, ...bytes, 2])
     const holders = () => [
-      bytes, padded.subarray(1, -1), new DataView(padded.buffer, 1, 6), Uint8Array.from(bytes).buffer, new Blob([bytes]), new Blob([bytes]).stream(),
+      bytes,
+      padded.subarray(1, -1),
+      new DataView(padded.buffer, 1, 6),
+      Uint8Array.from(bytes).buffer,
+      new Blob([bytes]),
+      new Blob([bytes]).stream(),
       Readable.from([bytes.subarray(0, 3), bytes.subarray(3)]),
     ]
     for (const body of holders()) {
       const { assetId: id } = await quin.request('post', '/asset', { body })
-      assert.deepEqual(await bytesOf(await quin.request('get', '/asset/{id}', { path: { id } })), bytes)
+      assert.deepEqual(
+        await bytesOf(await quin.request('get', '/asset/{id}', { path: { id } })),
+        bytes,
+      )
     }
-    for (const body of holders()) assert.deepEqual(await bytesOf(await quin.download((await quin.upload(body)).uri)), bytes)
+    for (const body of holders())
+      assert.deepEqual(await bytesOf(await quin.download((await quin.upload(body)).uri)), bytes)
     for (const type of ['application/json', 'multipart/form-data; boundary=x']) {
-      assert.equal(await (await quin.download((await quin.upload('{ "é": 1.0 }', { type })).uri)).text(), '{ "é": 1.0 }')
+      assert.equal(
+        await (await quin.download((await quin.upload('{ "é": 1.0 }', { type })).uri)).text(),
+        '{ "é": 1.0 }',
+      )
     }
-    for (const body of ['\ud800', Readable.from(['text']), new FormData()]) await assert.rejects(quin.request('post', '/asset', { body }), { field: 'body' })
-    await assert.rejects(quin.send({ receiverId: 'quin', messageText: '', custom: { bytes } }), { field: 'body' })
+    for (const body of ['\ud800', Readable.from(['text']), new FormData()])
+      await assert.rejects(quin.request('post', '/asset', { body }), { field: 'body' })
+    await assert.rejects(quin.send({ receiverId: 'quin', messageText: '', custom: { bytes } }), {
+      field: 'body',
+    })
     const client = await connect('quin')
-    await assert.rejects(client.send(direct('quin'), '', { custom: { bytes } }), { field: 'custom' })
+    await assert.rejects(client.send(direct('quin'), '', { custom: { bytes } }), {
+      field: 'custom',
+    })
     await assert.rejects(client.send(direct('quin'), '', { files: [bytes] }), { field: 'files' })
   })
 
@@ -304,14 +485,27 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     await synod.updateGroup(groupId, { name: 'Chess', custom: { level: 2 } })
     await synod.addMembers(groupId, ['tom'])
     await synod.setRole(groupId, 'rae', 'owner')
-    const { change, conversation } = await rae.gets('conversation', (event) => event.change?.what.kind === 'role')
+    const { change, conversation } = await rae.gets(
+      'conversation',
+      (event) => event.change?.what.kind === 'role',
+    )
     assert.ok(isByBackend(change, conversation))
     await synod.removeMember(groupId, 'tom')
-    assert.deepEqual((await collect(synod.members(groupId))).map(({ userId, role }) => [userId, role]), [['rae', 'owner'], ['sam', 'owner']])
-    assert.deepEqual((await collect(synod.groups({ prefix: 'club-' }))).map(({ name }) => name), ['Chess'])
+    assert.deepEqual(
+      (await collect(synod.members(groupId))).map(({ userId, role }) => [userId, role]),
+      [
+        ['rae', 'owner'],
+        ['sam', 'owner'],
+      ],
+    )
+    assert.deepEqual(
+      (await collect(synod.groups({ prefix: 'club-' }))).map(({ name }) => name),
+      ['Chess'],
+    )
     assert.deepEqual((await synod.getGroup(groupId)).custom, { level: 2 })
     const missing = new Set(['conversation.updated', 'member.updated'])
-    for await (const { type } of synod.events({ cursor })) if (missing.delete(type) && missing.size === 0) break
+    for await (const { type } of synod.events({ cursor }))
+      if (missing.delete(type) && missing.size === 0) break
 
     const { uri } = await sam.upload(new File(['evidence'], "l'été (1).txt"))
     const { canonicalId } = await sam.send({ groupId, messageText: 'look', attachmentURI: [uri] })
@@ -320,47 +514,98 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     await synod.removeReaction(canonicalId, 'sam')
     await rae.report((await rae.gets('message')).message, 'spam')
     await synod.deleteMessage(canonicalId)
-    const report = (await collect(synod.reports())).find((found) => found.canonicalId === canonicalId)
-    assert.deepEqual([report.messageText, report.custom, report.reactions, report.files[0].name], ['look', { edited: true }, [], "l'été (1).txt"])
-    assert.equal(await (await synod.downloadReportFile(report.id, report.files[0].uri)).text(), 'evidence')
+    const report = (await collect(synod.reports())).find(
+      (found) => found.canonicalId === canonicalId,
+    )
+    assert.deepEqual(
+      [report.messageText, report.custom, report.reactions, report.files[0].name],
+      ['look', { edited: true }, [], "l'été (1).txt"],
+    )
+    assert.equal(
+      await (await synod.downloadReportFile(report.id, report.files[0].uri)).text(),
+      'evidence',
+    )
     await synod.deleteGroup(groupId)
     await rae.gets('conversation', ({ type }) => type === 'left')
   })
 
   test('an import names a bad line of any part, resumes, and leaves nothing unread', async () => {
-    const message = (at) => ({ type: 'message', senderId: 'uma', groupId: 'old', messageId: `m${at}`, timestamp: new Date(at * 1_000).toISOString(), messageText: `é ${at}` })
+    const message = (at) => ({
+      type: 'message',
+      senderId: 'uma',
+      groupId: 'old',
+      messageId: `m${at}`,
+      timestamp: new Date(at * 1_000).toISOString(),
+      messageText: `é ${at}`,
+    })
     const lines = [
-      { type: 'user', userId: 'uma' }, { type: 'user', userId: 'vic' }, { type: 'group', groupId: 'old', name: 'Old', members: ['uma', 'vic'] },
+      { type: 'user', userId: 'uma' },
+      { type: 'user', userId: 'vic' },
+      { type: 'group', groupId: 'old', name: 'Old', members: ['uma', 'vic'] },
       ...Array.from({ length: 1_200 }, (_, at) => message(at + 1)),
     ]
-    await assert.rejects(synod.import(lines.with(1_100, { ...message(1), timestamp: 'never' })), { code: 'invalid_line', line: 1_101, field: 'timestamp' })
-    await assert.rejects(synod.import([JSON.stringify(lines[0]), '', '{}\n{}']), { code: 'invalid_line', line: 3 })
-    await assert.rejects(synod.import([lines[0], { ...message(1), messageText: 'x'.repeat(1 << 20) }]), { code: 'invalid_line', line: 2 })
+    await assert.rejects(synod.import(lines.with(1_100, { ...message(1), timestamp: 'never' })), {
+      code: 'invalid_line',
+      line: 1_101,
+      field: 'timestamp',
+    })
+    await assert.rejects(synod.import([JSON.stringify(lines[0]), '', '{}\n{}']), {
+      code: 'invalid_line',
+      line: 3,
+    })
+    await assert.rejects(
+      synod.import([lines[0], { ...message(1), messageText: 'x'.repeat(1 << 20) }]),
+      { code: 'invalid_line', line: 2 },
+    )
     const file = join(directory, 'history.jsonl')
     await writeFile(file, lines.map((line) => JSON.stringify(line)).join('\n'))
     const progress = []
-    const counts = await synod.import(createReadStream(file, { highWaterMark: 777 }), { onProgress: (stored) => progress.push(stored) })
-    assert.deepEqual([counts, progress], [{ users: 0, groups: 0, messages: 103, skipped: 1_100 }, [1_000, 1_203]])
-    const { messages, conversation, firstUnread } = await (await connect('vic')).timeline(group('old')).load()
-    assert.deepEqual([messages.at(-1).text, messages.at(-1).at, conversation.unread, firstUnread], ['é 1200', 1_200_000, 0, undefined])
+    const counts = await synod.import(createReadStream(file, { highWaterMark: 777 }), {
+      onProgress: (stored) => progress.push(stored),
+    })
+    assert.deepEqual(
+      [counts, progress],
+      [{ users: 0, groups: 0, messages: 103, skipped: 1_100 }, [1_000, 1_203]],
+    )
+    const { messages, conversation, firstUnread } = await (
+      await connect('vic')
+    )
+      .timeline(group('old'))
+      .load()
+    assert.deepEqual(
+      [messages.at(-1).text, messages.at(-1).at, conversation.unread, firstUnread],
+      ['é 1200', 1_200_000, 0, undefined],
+    )
   })
 
   test('the example converts a Slack export that `synod import` stores', async () => {
     const file = join(directory, 'slack.jsonl')
-    await writeFile(file, await run(join(REPOSITORY, 'clients/examples/slack-import'), process.execPath, ['convert.js', 'sample']))
+    await writeFile(
+      file,
+      await run(join(REPOSITORY, 'clients/examples/slack-import'), process.execPath, [
+        'convert.js',
+        'sample',
+      ]),
+    )
     assert.match(await node.command('import', file), /4 users, 2 groups and 6 messages/)
     const { conversationId, members } = await synod.getGroup('C01')
     assert.equal(members.find(({ role }) => role === 'owner').userId, 'U02BEN')
     const ann = synod.asUser('U01ANN')
     const stored = payloads(await ann.listMessages(conversationId))
-    assert.deepEqual(stored.map(({ senderId, messageText, threadId }) => [senderId, messageText, threadId]), [
-      ['U02BEN', '@Ann Åberg Q&A in #general: is 1 < 2? &lt; @here', undefined],
-      ['B01', 'Build 7 passed', undefined],
-      ['U01ANN', 'Yes 👍 proof (https://example.com/?a=1&b=2)', stored[0].canonicalId],
-      ['U03CY', '[File: plan.pdf]', undefined],
-    ])
+    assert.deepEqual(
+      stored.map(({ senderId, messageText, threadId }) => [senderId, messageText, threadId]),
+      [
+        ['U02BEN', '@Ann Åberg Q&A in #general: is 1 < 2? &lt; @here', undefined],
+        ['B01', 'Build 7 passed', undefined],
+        ['U01ANN', 'Yes 👍 proof (https://example.com/?a=1&b=2)', stored[0].canonicalId],
+        ['U03CY', '[File: plan.pdf]', undefined],
+      ],
+    )
     assert.equal(Date.parse(stored[0].serverTimestamp), 1_709_285_000_000)
-    const previews = async () => (await ann.listConversations()).conversations.map(({ lastMessage }) => lastMessage.messageText).sort()
+    const previews = async () =>
+      (await ann.listConversations()).conversations
+        .map(({ lastMessage }) => lastMessage.messageText)
+        .sort()
     await until('all conversations are listed', async () => (await previews()).length === 3)
     assert.deepEqual(await previews(), ['Lunch?', 'Only for us', '[File: plan.pdf]'])
   })
@@ -372,14 +617,27 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     async function launch(options) {
       const app = startApp(script, items, options)
       t.after(app.kill)
-      const client = await app.sdk.createClient({ url: node.plainUrl, storage: app.sdk.keyValueStorage(app.asyncStorage) })
+      const client = await app.sdk.createClient({
+        url: node.plainUrl,
+        storage: app.sdk.keyValueStorage(app.asyncStorage),
+      })
       client.on('error', (error) => errors.push(error))
-      const texts = async (peer = direct('wes')) => [...(await client.timeline(peer).load()).messages].map(({ text }) => text)
+      const texts = async (peer = direct('wes')) =>
+        [...(await client.timeline(peer).load()).messages].map(({ text }) => text)
       return { ...app, client, texts }
     }
 
     const first = await launch()
-    for (const name of ['crypto', 'TextDecoder', 'structuredClone', 'indexedDB', 'window', 'document', 'navigator']) assert.equal(first.evaluate(`typeof ${name}`), 'undefined')
+    for (const name of [
+      'crypto',
+      'TextDecoder',
+      'structuredClone',
+      'indexedDB',
+      'window',
+      'document',
+      'navigator',
+    ])
+      assert.equal(first.evaluate(`typeof ${name}`), 'undefined')
     await first.client.signIn('xia', 'a long password')
     await first.client.send(direct('wes'), TEXT, { custom: { città: 'Köln' } })
     const { message } = await friend.gets('message')
@@ -402,9 +660,18 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     // An encrypted group is unreadable and refuses sends, but holds up nothing else.
     await connect('yan')
     const secret = await friend.createGroup('Secret', ['xia', 'yan'])
-    await until('yan has published keys', () => friend.encrypt(secret).then(() => true, (error) => assert.equal(error.code, 'no_reader')))
+    await until('yan has published keys', () =>
+      friend.encrypt(secret).then(
+        () => true,
+        (error) => assert.equal(error.code, 'no_reader'),
+      ),
+    )
     await friend.send(secret, 'hidden')
-    await until('the encrypted message arrives', async () => (await last.client.timeline(secret).load()).messages.some(({ encryption }) => encryption === 'before'))
+    await until('the encrypted message arrives', async () =>
+      (await last.client.timeline(secret).load()).messages.some(
+        ({ encryption }) => encryption === 'before',
+      ),
+    )
     await assert.rejects(last.client.send(secret, 'plain'), { code: 'crypto_unavailable' })
     await last.client.send(direct('wes'), 'bye')
     assert.deepEqual(await last.texts(), [TEXT, `${TEXT}!`, 'written offline ✈', 'bye'])
@@ -429,6 +696,14 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
       await client.close()
       console.log(await unanswered)`
     const env = { NODE_URL: node.url, NODE_CA: node.ca.toString(), API_KEY: node.apiKey }
-    assert.equal(await run(join(REPOSITORY, 'clients/typescript'), process.execPath, ['--input-type=module', '-e', script], env), 'closed\n')
+    assert.equal(
+      await run(
+        join(REPOSITORY, 'clients/typescript'),
+        process.execPath,
+        ['--input-type=module', '-e', script],
+        env,
+      ),
+      'closed\n',
+    )
   })
 })

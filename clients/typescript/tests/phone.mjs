@@ -12,8 +12,14 @@ import { REPOSITORY } from './support.mjs'
 export async function bundle() {
   const root = join(REPOSITORY, 'clients/typescript')
   const [{ output }] = await build({
-    root, configFile: false, logLevel: 'error',
-    build: { write: false, minify: false, lib: { entry: join(root, 'dist/index.js'), formats: ['iife'], name: 'sdk' } },
+    root,
+    configFile: false,
+    logLevel: 'error',
+    build: {
+      write: false,
+      minify: false,
+      lib: { entry: join(root, 'dist/index.js'), formats: ['iife'], name: 'sdk' },
+    },
   })
   return output[0].code
 }
@@ -32,9 +38,25 @@ class PlainAbortController extends AbortController {
 export function startApp(script, items, { isOffline = false } = {}) {
   const [timers, sockets] = [new Set(), new Set()]
   let isKilled = false
-  const unlessKilled = (call) => (...args) => new Promise((resolve) => setImmediate(() => { if (!isKilled) resolve(call(...args)) }))
+  const unlessKilled =
+    (call) =>
+    (...args) =>
+      new Promise((resolve) =>
+        setImmediate(() => {
+          if (!isKilled) resolve(call(...args))
+        }),
+      )
   const context = createContext({
-    console, URL, URLSearchParams, TextEncoder, Blob, Response, atob, btoa, clearTimeout, AbortController: PlainAbortController,
+    console,
+    URL,
+    URLSearchParams,
+    TextEncoder,
+    Blob,
+    Response,
+    atob,
+    btoa,
+    clearTimeout,
+    AbortController: PlainAbortController,
     setTimeout(callback, ms) {
       const timer = isKilled ? undefined : setTimeout(callback, ms)
       timers.add(timer)
@@ -52,14 +74,19 @@ export function startApp(script, items, { isOffline = false } = {}) {
     },
   })
   // The libraries check for this context's own `Uint8Array`.
-  runInContext('TextEncoder = ((Host) => class { encode(text) { return Uint8Array.from(new Host().encode(text)) } })(TextEncoder)', context)
+  runInContext(
+    'TextEncoder = ((Host) => class { encode(text) { return Uint8Array.from(new Host().encode(text)) } })(TextEncoder)',
+    context,
+  )
   runInContext(script, context)
   return {
     sdk: context.sdk,
     evaluate: (code) => runInContext(code, context),
     asyncStorage: {
-      getAllKeys: unlessKilled(() => [...items.keys()]), getItem: unlessKilled((key) => items.get(key) ?? null),
-      setItem: unlessKilled((key, value) => items.set(key, value)), removeItem: unlessKilled((key) => items.delete(key)),
+      getAllKeys: unlessKilled(() => [...items.keys()]),
+      getItem: unlessKilled((key) => items.get(key) ?? null),
+      setItem: unlessKilled((key, value) => items.set(key, value)),
+      removeItem: unlessKilled((key) => items.delete(key)),
     },
     kill() {
       isKilled = true

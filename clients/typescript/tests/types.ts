@@ -5,19 +5,27 @@ import { useTimeline } from '@synod/sdk/react'
 import { createServerClient } from '@synod/sdk/server'
 
 const synod = createServerClient({ url: ['https://a'], apiKey: 'key' })
-const client = await createClient({ url: 'https://a', userId: 'ann', token: () => synod.createSession('ann') })
+const client = await createClient({
+  url: 'https://a',
+  userId: 'ann',
+  token: () => synod.createSession('ann'),
+})
 const message: Message = await client.send(direct('ben'), 'hello', { custom: { order: 1 } })
 client.on('reaction', ({ reaction }) => client.react(message, reaction))
 client.on('error', (error) => error instanceof SynodError && error.requestId?.length)
 useTimeline(direct('ben')).pending[0]?.problem?.code.length
 await synod.putUser('ann', { displayName: 'Ann', custom: { plan: 'pro' } })
-;(await synod.asUser('ann').send({ receiverId: 'ben', messageText: 'hi', custom: { order: 1 } })).canonicalId.length
-;(await synod.asUser('ann').request('get', '/v1/groups/{group}', { path: { group: 'g' } })).members.length
-for await (const event of synod.events()) if (event.type === 'message.created') event.data.messageText.length
+;(await synod.asUser('ann').send({ receiverId: 'ben', messageText: 'hi', custom: { order: 1 } }))
+  .canonicalId.length
+;(await synod.asUser('ann').request('get', '/v1/groups/{group}', { path: { group: 'g' } })).members
+  .length
+for await (const event of synod.events())
+  if (event.type === 'message.created') event.data.messageText.length
 await synod.asUser('ann').request('post', '/asset', { body: new Uint8Array(1) })
 ;(await synod.asUser('ann').request('get', '/asset/{id}', { path: { id: 'a' } })).size.toFixed()
 await synod.import([{ type: 'user', userId: 'u1' }])
-for await (const { type } of synod.events()) if (type === 'member.updated' || type === 'conversation.updated') break
+for await (const { type } of synod.events())
+  if (type === 'member.updated' || type === 'conversation.updated') break
 
 // @ts-expect-error A token callback needs the user's id.
 await createClient({ url: 'https://a', token: () => '' })

@@ -14,9 +14,13 @@ const SIGN_IN_ATTEMPTS = 10
 const RETRY_DELAY_MS = 1_000
 
 /** Removes a demo link from the URL. Returns its secret and credentials if this origin is that demo. */
-export async function redeemDemoLink<Credentials>(): Promise<(Credentials & { secret: string }) | undefined> {
+export async function redeemDemoLink<Credentials>(): Promise<
+  (Credentials & { secret: string }) | undefined
+> {
   // Opening a link in a tab that already shows the page changes only the fragment.
-  addEventListener('hashchange', () => { if (LINK.test(location.hash)) location.reload() })
+  addEventListener('hashchange', () => {
+    if (LINK.test(location.hash)) location.reload()
+  })
   const secret = LINK.exec(location.hash)?.[1]
   if (!secret) return undefined
   history.replaceState(null, '', location.pathname)
@@ -36,6 +40,8 @@ export async function signInWithDemoLink(client: Client, deviceName: string): Pr
   if (localStorage.getItem(STORAGE_KEY) !== link.secret) await client.signOut()
   localStorage.setItem(STORAGE_KEY, link.secret)
   for (let attempt = 0; attempt < SIGN_IN_ATTEMPTS && client.userId !== link.userId; attempt += 1) {
-    await client.signIn(link.userId, link.password, deviceName).catch(() => new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS)))
+    await client
+      .signIn(link.userId, link.password, deviceName)
+      .catch(() => new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS)))
   }
 }

@@ -5,8 +5,16 @@ import { parse } from 'svelte/compiler'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { createTranslator, type Catalogue } from './i18n'
 
-const sources = import.meta.glob<string>(['./**/*.{svelte,ts}', '!./**/*.test.ts'], { eager: true, query: '?raw', import: 'default' })
-const catalogues = import.meta.glob<string>('./*/locales/*.json', { eager: true, query: '?raw', import: 'default' })
+const sources = import.meta.glob<string>(['./**/*.{svelte,ts}', '!./**/*.test.ts'], {
+  eager: true,
+  query: '?raw',
+  import: 'default',
+})
+const catalogues = import.meta.glob<string>('./*/locales/*.json', {
+  eager: true,
+  query: '?raw',
+  import: 'default',
+})
 const TEXT_ATTRIBUTES = ['aria-label', 'aria-description', 'title', 'placeholder', 'alt', 'label']
 
 /** Returns the literal words that a component shows, including those in `{a ? 'b' : 'c'}`. */
@@ -15,33 +23,51 @@ function literalWords(source: string): string[] {
     if (Array.isArray(node)) return node.flatMap(shown)
     if (typeof node !== 'object' || node === null) return []
     switch (node.type) {
-      case 'Text': return [node.data]
-      case 'Attribute': return TEXT_ATTRIBUTES.includes(node.name) ? shown(node.value) : []
-      case 'StyleDirective': case 'Comment': return []
-      case 'ExpressionTag': return literals(node.expression)
-      default: return Object.values(node).flatMap(shown)
+      case 'Text':
+        return [node.data]
+      case 'Attribute':
+        return TEXT_ATTRIBUTES.includes(node.name) ? shown(node.value) : []
+      case 'StyleDirective':
+      case 'Comment':
+        return []
+      case 'ExpressionTag':
+        return literals(node.expression)
+      default:
+        return Object.values(node).flatMap(shown)
     }
   }
   const literals = (node: any): string[] => {
     switch (node.type) {
-      case 'Literal': return typeof node.value === 'string' ? [node.value] : []
-      case 'TemplateLiteral': return [...node.quasis.map((part: any) => part.value.cooked), ...node.expressions.flatMap(literals)]
-      case 'ConditionalExpression': return [node.consequent, node.alternate].flatMap(literals)
-      case 'LogicalExpression': return [node.left, node.right].flatMap(literals)
-      case 'BinaryExpression': return node.operator === '+' ? [node.left, node.right].flatMap(literals) : []
-      default: return []
+      case 'Literal':
+        return typeof node.value === 'string' ? [node.value] : []
+      case 'TemplateLiteral':
+        return [
+          ...node.quasis.map((part: any) => part.value.cooked),
+          ...node.expressions.flatMap(literals),
+        ]
+      case 'ConditionalExpression':
+        return [node.consequent, node.alternate].flatMap(literals)
+      case 'LogicalExpression':
+        return [node.left, node.right].flatMap(literals)
+      case 'BinaryExpression':
+        return node.operator === '+' ? [node.left, node.right].flatMap(literals) : []
+      default:
+        return []
     }
   }
-  return shown(parse(source, { modern: true }).fragment).filter((text) => /\p{L}/u.test(text)).map((text) => text.trim())
+  return shown(parse(source, { modern: true }).fragment)
+    .filter((text) => /\p{L}/u.test(text))
+    .map((text) => text.trim())
 }
 
 /** Returns the names of a message's arguments. Throws if the message is malformed. */
 function argumentsOf(message: string): string[] {
   const LITERAL = 0
-  const names = (parts: any[]): string[] => parts.flatMap((part) => [
-    ...(part.type === LITERAL || !part.value ? [] : [part.value]),
-    ...Object.values(part.options ?? {}).flatMap((option: any) => names(option.value)),
-  ])
+  const names = (parts: any[]): string[] =>
+    parts.flatMap((part) => [
+      ...(part.type === LITERAL || !part.value ? [] : [part.value]),
+      ...Object.values(part.options ?? {}).flatMap((option: any) => names(option.value)),
+    ])
   return names(new IntlMessageFormat(message, 'en', undefined, { ignoreTag: true }).getAst())
 }
 
@@ -50,9 +76,12 @@ test('literal words are found in markup, text attributes and expressions', () =>
   expect(literalWords(source)).toEqual(['one', 'two', 'three', 'four'])
 })
 
-test.each(Object.keys(sources).filter((path) => path.endsWith('.svelte')))('%s has no literal words', (path) => {
-  expect(literalWords(sources[path]!)).toEqual([])
-})
+test.each(Object.keys(sources).filter((path) => path.endsWith('.svelte')))(
+  '%s has no literal words',
+  (path) => {
+    expect(literalWords(sources[path]!)).toEqual([])
+  },
+)
 
 describe.each(Object.keys(catalogues))('%s', (path) => {
   const page = path.slice(0, path.indexOf('locales/'))
@@ -60,9 +89,13 @@ describe.each(Object.keys(catalogues))('%s', (path) => {
   const english: Catalogue = JSON.parse(catalogues[`${page}locales/en.json`]!)
 
   test('every key is used, literally or through a template such as `group.role.${role}`', () => {
-    const code = Object.entries(sources).filter(([file]) => file.startsWith(page) || file.startsWith('./ui/')).map(([, text]) => text).join()
+    const code = Object.entries(sources)
+      .filter(([file]) => file.startsWith(page) || file.startsWith('./ui/'))
+      .map(([, text]) => text)
+      .join()
     const prefixes = [...code.matchAll(/`([\w.-]+\.)\$\{/g)].map((match) => match[1]!)
-    const isUsed = (key: string) => code.includes(`'${key}'`) || prefixes.some((prefix) => key.startsWith(prefix))
+    const isUsed = (key: string) =>
+      code.includes(`'${key}'`) || prefixes.some((prefix) => key.startsWith(prefix))
     expect(Object.keys(catalogue).filter((key) => !isUsed(key))).toEqual([])
   })
 
@@ -75,18 +108,33 @@ describe.each(Object.keys(catalogues))('%s', (path) => {
     for (const [key, message] of Object.entries(catalogue)) {
       expect(message, key).toMatch(/\S/)
       expect(() => argumentsOf(message), key).not.toThrow()
-      expect(argumentsOf(english[key] ?? ''), key).toEqual(expect.arrayContaining(argumentsOf(message)))
+      expect(argumentsOf(english[key] ?? ''), key).toEqual(
+        expect.arrayContaining(argumentsOf(message)),
+      )
     }
   })
 })
 
 describe('the translator', () => {
-  const english = { 'ui.cancel': 'Cancel', 'ui.close': 'Close', files: '{count, plural, one {# file} other {# files}}' }
-  const files = { './en.json': english, './ar.json': { 'ui.close': 'إغلاق' }, './pt-BR.json': { files: '{count, plural, one {um} other {mais}}' } }
-  afterEach(() => { vi.unstubAllGlobals() })
+  const english = {
+    'ui.cancel': 'Cancel',
+    'ui.close': 'Close',
+    files: '{count, plural, one {# file} other {# files}}',
+  }
+  const files = {
+    './en.json': english,
+    './ar.json': { 'ui.close': 'إغلاق' },
+    './pt-BR.json': { files: '{count, plural, one {um} other {mais}}' },
+  }
+  afterEach(() => {
+    vi.unstubAllGlobals()
+  })
 
   test.each([
-    [['de', 'ar-EG', 'en'], 'ar', 'rtl'], [['en-GB', 'ar'], 'en', 'ltr'], [['pt-br'], 'pt-BR', 'ltr'], [['de'], 'en', 'ltr'],
+    [['de', 'ar-EG', 'en'], 'ar', 'rtl'],
+    [['en-GB', 'ar'], 'en', 'ltr'],
+    [['pt-br'], 'pt-BR', 'ltr'],
+    [['de'], 'en', 'ltr'],
   ])('chooses the first available language of %j', (preferred, lang, dir) => {
     vi.stubGlobal('document', { documentElement: {} })
     createTranslator(english, files, preferred)
@@ -95,7 +143,10 @@ describe('the translator', () => {
 
   test('falls back to English per key, with the plural rules of each message', () => {
     const t = createTranslator(english, files, ['ar'])
-    expect([t('ui.close'), t('files', { count: 1234 })]).toEqual(['إغلاق', `${(1234).toLocaleString()} files`])
+    expect([t('ui.close'), t('files', { count: 1234 })]).toEqual([
+      'إغلاق',
+      `${(1234).toLocaleString()} files`,
+    ])
     expect(createTranslator(english, files, ['pt-BR'])('files', { count: 0 })).toBe('um')
   })
 })

@@ -9,7 +9,10 @@ import { IntlMessageFormat, type Formatters } from 'intl-messageformat'
 
 export type Catalogue = Record<string, string>
 /** Formats a message. `{n, number}`, `#` and `{at, date}` follow the browser's locale. */
-export type Translate<Key extends string> = (key: Key, values?: Record<string, string | number | boolean | Date>) => string
+export type Translate<Key extends string> = (
+  key: Key,
+  values?: Record<string, string | number | boolean | Date>,
+) => string
 /** The texts of the components in `ui/`, which every page's catalogue must have. */
 type SharedKey = 'ui.cancel' | 'ui.close'
 
@@ -17,7 +20,8 @@ const RIGHT_TO_LEFT_SCRIPTS = ['Adlm', 'Arab', 'Hebr', 'Nkoo', 'Rohg', 'Syrc', '
 
 /** Plural rules follow the language of the message; numbers and dates do not. */
 const formatters: Formatters = {
-  getNumberFormat: (_, options) => new Intl.NumberFormat(undefined, options as Intl.NumberFormatOptions),
+  getNumberFormat: (_, options) =>
+    new Intl.NumberFormat(undefined, options as Intl.NumberFormatOptions),
   getDateTimeFormat: (_, options) => new Intl.DateTimeFormat(undefined, options),
   getPluralRules: (language, options) => new Intl.PluralRules(language, options),
 }
@@ -30,18 +34,28 @@ export let sharedText: Translate<SharedKey> = (key) => key
  * paths that end in `<tag>.json` to catalogues; `preferred` lists language tags, best first.
  */
 export function createTranslator<English extends Catalogue & Record<SharedKey, string>>(
-  english: English, files: Record<string, Catalogue>, preferred: readonly string[] = globalThis.navigator?.languages ?? [],
+  english: English,
+  files: Record<string, Catalogue>,
+  preferred: readonly string[] = globalThis.navigator?.languages ?? [],
 ): Translate<keyof English & string> {
-  const catalogues = new Map(Object.entries(files).map(([path, catalogue]) => [path.replace(/^.*\/|\.json$/g, ''), catalogue]))
+  const catalogues = new Map(
+    Object.entries(files).map(([path, catalogue]) => [
+      path.replace(/^.*\/|\.json$/g, ''),
+      catalogue,
+    ]),
+  )
   const language = chooseLanguage([...catalogues.keys()], preferred)
   const translated = catalogues.get(language) ?? {}
-  if (globalThis.document) Object.assign(document.documentElement, { lang: language, dir: textDirection(language) })
+  if (globalThis.document)
+    Object.assign(document.documentElement, { lang: language, dir: textDirection(language) })
 
   const compiled = new Map<string, IntlMessageFormat>()
   const t: Translate<string> = (key, values) => {
     let message = compiled.get(key)
     if (!message) {
-      const [source, tag] = translated[key] ? [translated[key], language] : [english[key] ?? key, 'en']
+      const [source, tag] = translated[key]
+        ? [translated[key], language]
+        : [english[key] ?? key, 'en']
       message = new IntlMessageFormat(source, tag, undefined, { formatters, ignoreTag: true })
       compiled.set(key, message)
     }
@@ -64,5 +78,7 @@ function chooseLanguage(available: string[], preferred: readonly string[]): stri
 
 /** Returns the direction in which a language is written. */
 export function textDirection(language: string): 'ltr' | 'rtl' {
-  return RIGHT_TO_LEFT_SCRIPTS.includes(new Intl.Locale(language).maximize().script ?? '') ? 'rtl' : 'ltr'
+  return RIGHT_TO_LEFT_SCRIPTS.includes(new Intl.Locale(language).maximize().script ?? '')
+    ? 'rtl'
+    : 'ltr'
 }

@@ -8,7 +8,8 @@ import { asBytes } from './body.js'
 /** A user, a group or a message. */
 export type ImportLine = components['schemas']['ImportLine']
 /** Each item is a line, as an object or as JSON text, or else the next bytes of a file of lines. */
-export type ImportSource = Iterable<ImportLine | string | Uint8Array> | AsyncIterable<ImportLine | string | Uint8Array>
+export type ImportSource =
+  Iterable<ImportLine | string | Uint8Array> | AsyncIterable<ImportLine | string | Uint8Array>
 
 /** A part ends at either limit. It is stored in well under a request's timeout. */
 const PART_LINES_MAX = 1_000
@@ -19,18 +20,28 @@ const NEWLINE = 0x0a
 
 /** Returns an error that names the line of the whole input. */
 export function atLine({ problem }: SynodError, line: number): SynodError {
-  return new SynodError({ ...problem, code: 'invalid_line', line, expected: line, detail: `Line ${line}: ${problem.detail}` })
+  return new SynodError({
+    ...problem,
+    code: 'invalid_line',
+    line,
+    expected: line,
+    detail: `Line ${line}: ${problem.detail}`,
+  })
 }
 
 function encodeLine(item: unknown): Uint8Array {
   const text = typeof item === 'string' ? item.replace(/\n$/, '') : toJson('line', item)
-  if (text === undefined || text.includes('\n') || !isWellFormed(text)) throw invalid('line', 'must be an object, or one line of Unicode text')
+  if (text === undefined || text.includes('\n') || !isWellFormed(text))
+    throw invalid('line', 'must be an object, or one line of Unicode text')
   return new TextEncoder().encode(`${text}\n`)
 }
 
 /** Yields consecutive parts of whole lines. An item that is no line ends them with an error, after the lines before it. */
-export async function* importParts(source: ImportSource): AsyncGenerator<{ body: Blob; lines: number }, void> {
-  if (typeof source === 'string') throw invalid('lines', 'must be an iterable of lines, not one string')
+export async function* importParts(
+  source: ImportSource,
+): AsyncGenerator<{ body: Blob; lines: number }, void> {
+  if (typeof source === 'string')
+    throw invalid('lines', 'must be an iterable of lines, not one string')
   let pieces: Uint8Array<ArrayBuffer>[] = []
   let [partBytes, partLines, lineBytes, totalLines] = [0, 0, 0, 0]
   const take = () => {
@@ -44,14 +55,18 @@ export async function* importParts(source: ImportSource): AsyncGenerator<{ body:
       bytes = asBytes(item) ?? encodeLine(item)
     } catch (error) {
       if (partBytes > 0) yield take()
-      throw atLine(error instanceof SynodError ? error : invalid('line', 'must be a JSON object'), totalLines + 1)
+      throw atLine(
+        error instanceof SynodError ? error : invalid('line', 'must be a JSON object'),
+        totalLines + 1,
+      )
     }
     for (let from = 0, to; from < bytes.length; from = to) {
       to = Math.min(bytes.indexOf(NEWLINE, from) + 1 || bytes.length, from + LINE_BYTES_MAX + 1)
       pieces.push(bytes.slice(from, to))
       partBytes += to - from
       lineBytes += to - from
-      if (bytes[to - 1] === NEWLINE) [partLines, totalLines, lineBytes] = [partLines + 1, totalLines + 1, 0]
+      if (bytes[to - 1] === NEWLINE)
+        [partLines, totalLines, lineBytes] = [partLines + 1, totalLines + 1, 0]
       const isFull = lineBytes === 0 && (partLines >= PART_LINES_MAX || partBytes >= PART_BYTES_MAX)
       if (isFull || lineBytes > LINE_BYTES_MAX) yield take()
     }

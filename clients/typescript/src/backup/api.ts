@@ -7,10 +7,20 @@ const PATH = '/v1/users/me/key-backup'
 /** The cluster's limit for one request or page. */
 export const BATCH_ENTRIES_MAX = 500
 
-export interface BackupSummary { keyId: string; entries: number }
+export interface BackupSummary {
+  keyId: string
+  entries: number
+}
 /** `data` is in base64. */
-export interface Entry { id: string; data: string }
-export interface EntryPage { keyId: string; entries: Entry[]; next: string | null }
+export interface Entry {
+  id: string
+  data: string
+}
+export interface EntryPage {
+  keyId: string
+  entries: Entry[]
+  next: string | null
+}
 
 /** What the key backup needs of the REST client. */
 export type BackupRest = Pick<RestClient, 'call' | 'history'>
@@ -19,24 +29,37 @@ export class BackupApi {
   constructor(private readonly rest: BackupRest) {}
 
   /** Returns undefined if the user has no backup. */
-  summary(): Promise<BackupSummary | undefined> { return this.rest.call<BackupSummary>('GET', PATH).catch(ignoreNotFound) }
+  summary(): Promise<BackupSummary | undefined> {
+    return this.rest.call<BackupSummary>('GET', PATH).catch(ignoreNotFound)
+  }
 
-  async create(keyId: string, replaces: string | undefined): Promise<void> { await this.rest.call('PUT', PATH, { keyId, replaces }) }
+  async create(keyId: string, replaces: string | undefined): Promise<void> {
+    await this.rest.call('PUT', PATH, { keyId, replaces })
+  }
 
-  async delete(): Promise<void> { await this.rest.call('DELETE', PATH).catch(ignoreNotFound) }
+  async delete(): Promise<void> {
+    await this.rest.call('DELETE', PATH).catch(ignoreNotFound)
+  }
 
   async update(keyId: string, put: Entry[], remove: string[]): Promise<void> {
     await this.rest.call('PATCH', `${PATH}/entries`, { keyId, put, delete: remove })
   }
 
   /** Whether the user has a backup with this entry. */
-  async has(id: string): Promise<boolean> { return (await this.entries(id, '', 1).catch(ignoreNotFound))?.entries[0]?.id === id }
+  async has(id: string): Promise<boolean> {
+    return (await this.entries(id, '', 1).catch(ignoreNotFound))?.entries[0]?.id === id
+  }
 
   async entries(prefix: string, after: string, limit?: number): Promise<EntryPage> {
-    const query = new URLSearchParams({ prefix, ...(after && { after }), ...(limit && { limit: String(limit) }) })
+    const query = new URLSearchParams({
+      prefix,
+      ...(after && { after }),
+      ...(limit && { limit: String(limit) }),
+    })
     const page = await this.rest.call<EntryPage | null>('GET', `${PATH}/entries?${query}`)
     // Each entry costs a decryption and a write.
-    if (!Array.isArray(page?.entries) || page.entries.length > BATCH_ENTRIES_MAX) throw invalidResponse()
+    if (!Array.isArray(page?.entries) || page.entries.length > BATCH_ENTRIES_MAX)
+      throw invalidResponse()
     return page
   }
 }

@@ -7,26 +7,55 @@ import { fromHex, isValidId, toHex } from '../ids.js'
 import type { Plaintext } from '../tables.js'
 import { IDENTITY_KEY_BYTES } from '../verification/crypto.js'
 import { isOutdated, type Contact } from '../verification/trust.js'
-import { CONTACT_PREFIX, contactEntryId, isHashedContactId, LEGACY_CONTACT_PREFIX, parseMessageEntryId } from './queue.js'
+import {
+  CONTACT_PREFIX,
+  contactEntryId,
+  isHashedContactId,
+  LEGACY_CONTACT_PREFIX,
+  parseMessageEntryId,
+} from './queue.js'
 
 export type EntryContent = Plaintext | Contact
 
 export function encodeEntry(content: EntryContent): Uint8Array {
   if ('body' in content) {
     const { sender, messageId, body } = content
-    return toBinary(pb.BackedUpMessageSchema, create(pb.BackedUpMessageSchema, { sender, messageId, body: fromBinary(pb.MessageBodySchema, body) }))
+    return toBinary(
+      pb.BackedUpMessageSchema,
+      create(pb.BackedUpMessageSchema, {
+        sender,
+        messageId,
+        body: fromBinary(pb.MessageBodySchema, body),
+      }),
+    )
   }
   const user = isHashedContactId(contactEntryId(content.user)) ? content.user : ''
   const { publicKey = '', privateKey = '', changedAt } = content
-  const identity = { publicKey: fromHex(publicKey), privateKey: fromHex(privateKey), changedAt: BigInt(changedAt), user, outdated: isOutdated(content) }
+  const identity = {
+    publicKey: fromHex(publicKey),
+    privateKey: fromHex(privateKey),
+    changedAt: BigInt(changedAt),
+    user,
+    outdated: isOutdated(content),
+  }
   return toBinary(pb.BackedUpIdentitySchema, create(pb.BackedUpIdentitySchema, identity))
 }
 
 /** Throws if the entry is malformed. */
 export function decodeEntry(id: string, bytes: Uint8Array): EntryContent {
   if (id.startsWith(CONTACT_PREFIX)) {
-    const { publicKey, privateKey, changedAt, user, outdated } = fromBinary(pb.BackedUpIdentitySchema, bytes)
-    return { user: userOf(id, user), publicKey: optionalKey(publicKey), privateKey: optionalKey(privateKey), changedAt: Number(changedAt), outdated, keys: [] }
+    const { publicKey, privateKey, changedAt, user, outdated } = fromBinary(
+      pb.BackedUpIdentitySchema,
+      bytes,
+    )
+    return {
+      user: userOf(id, user),
+      publicKey: optionalKey(publicKey),
+      privateKey: optionalKey(privateKey),
+      changedAt: Number(changedAt),
+      outdated,
+      keys: [],
+    }
   }
   if (id.startsWith(LEGACY_CONTACT_PREFIX)) {
     const { signatureKeys, user } = fromBinary(pb.BackedUpContactSchema, bytes)
@@ -45,6 +74,7 @@ function userOf(entryId: string, longId: string): string {
 }
 
 function optionalKey(key: Uint8Array): string | undefined {
-  if (key.length !== 0 && key.length !== IDENTITY_KEY_BYTES) throw new Error('the entry has a malformed key')
+  if (key.length !== 0 && key.length !== IDENTITY_KEY_BYTES)
+    throw new Error('the entry has a malformed key')
   return toHex(key) || undefined
 }

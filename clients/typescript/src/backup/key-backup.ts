@@ -16,7 +16,10 @@ const REFRESH_RETRY_MS = 10_000
 const FLUSH_TIMEOUT_MS = 10_000
 
 const NO_BACKUP = localProblem('not_found', 'This account has no key backup.')
-const WRONG_KEY = localProblem('wrong_recovery_key', 'This is not the recovery key of the current backup. Check it for typing errors.')
+const WRONG_KEY = localProblem(
+  'wrong_recovery_key',
+  'This is not the recovery key of the current backup. Check it for typing errors.',
+)
 
 export interface KeyBackupHost {
   readonly source: ChangeSource & { readonly userId: string | undefined }
@@ -36,19 +39,36 @@ function toStatus(state: BackupState | undefined): KeyBackupStatus {
   if (state.status !== 'active') return { ...idle, state: state.status, stopped: state.stopped }
   const { pending, restored, damaged, restore, backlogBefore, problem } = state
   return {
-    state: 'active', pending, restored, damaged, problem, loading: false, uploaded: pending === 0 && !backlogBefore,
+    state: 'active',
+    pending,
+    restored,
+    damaged,
+    problem,
+    loading: false,
+    uploaded: pending === 0 && !backlogBefore,
     restoreProgress: restore && Math.min(1, restore.done / restore.total),
   }
 }
 
-export function keyBackup({ source, store, rest, requireUser, onChanged, syncNow }: KeyBackupHost): KeyBackup {
+export function keyBackup({
+  source,
+  store,
+  rest,
+  requireUser,
+  onChanged,
+  syncNow,
+}: KeyBackupHost): KeyBackup {
   const api = new BackupApi(rest)
   let due = { user: '', at: 0, wasAnswered: false }
 
   async function refresh(): Promise<void> {
     const user = requireUser()
     const state = await store.state()
-    await store.observe(user, state?.status === 'active' ? state.keys.keyId : undefined, (await api.summary())?.keyId)
+    await store.observe(
+      user,
+      state?.status === 'active' ? state.keys.keyId : undefined,
+      (await api.summary())?.keyId,
+    )
     due = { user, at: Date.now() + REFRESH_INTERVAL_MS, wasAnswered: true }
     onChanged()
   }
@@ -61,19 +81,41 @@ export function keyBackup({ source, store, rest, requireUser, onChanged, syncNow
     // Signing out erases the answer, and the same user may sign in again at once.
     if (user !== due.user || Date.now() >= due.at || (wasAnswered && !state)) {
       due = { user, at: Date.now() + REFRESH_RETRY_MS, wasAnswered: false }
-      refresh().catch((error: unknown) => { if (!(error instanceof SynodError)) source.report(error) })
+      refresh().catch((error: unknown) => {
+        if (!(error instanceof SynodError)) source.report(error)
+      })
     }
     return toStatus(state)
   })
 
   /** Resolves with the first status that is `wanted`; with undefined after `timeoutMs`, or once the client is closed. */
-  function waitFor(wanted: (status: KeyBackupStatus) => boolean, timeoutMs?: number): Promise<KeyBackupStatus | undefined> {
+  function waitFor(
+    wanted: (status: KeyBackupStatus) => boolean,
+    timeoutMs?: number,
+  ): Promise<KeyBackupStatus | undefined> {
     return new Promise((resolve, reject) => {
-      const end = () => { clearTimeout(timer); unsubscribe() }
-      const finish = (status?: KeyBackupStatus) => { end(); resolve(status) }
+      const end = () => {
+        clearTimeout(timer)
+        unsubscribe()
+      }
+      const finish = (status?: KeyBackupStatus) => {
+        end()
+        resolve(status)
+      }
       const check = () => {
         if (source.isClosed) return finish()
-        store.state().then(toStatus).then((status) => { if (wanted(status)) finish(status) }, (error: Error) => { end(); reject(error) })
+        store
+          .state()
+          .then(toStatus)
+          .then(
+            (status) => {
+              if (wanted(status)) finish(status)
+            },
+            (error: Error) => {
+              end()
+              reject(error)
+            },
+          )
       }
       const timer = timeoutMs === undefined ? undefined : setTimeout(finish, timeoutMs)
       const unsubscribe = source.onChange(check)
@@ -98,7 +140,10 @@ export function keyBackup({ source, store, rest, requireUser, onChanged, syncNow
   }
 
   return {
-    subscribe, getSnapshot, load, refresh,
+    subscribe,
+    getSnapshot,
+    load,
+    refresh,
     create: () => create(undefined),
     async replace() {
       requireUser()
@@ -131,8 +176,13 @@ export function keyBackup({ source, store, rest, requireUser, onChanged, syncNow
       await store.setProblem(state.keys.keyId, undefined)
       syncNow()
       // Offline, the last known state counts.
-      await refresh().catch((error: unknown) => { if (!(error instanceof SynodError)) throw error })
-      const status = await waitFor(({ state, uploaded, problem }) => state !== 'active' || uploaded || problem !== undefined, FLUSH_TIMEOUT_MS)
+      await refresh().catch((error: unknown) => {
+        if (!(error instanceof SynodError)) throw error
+      })
+      const status = await waitFor(
+        ({ state, uploaded, problem }) => state !== 'active' || uploaded || problem !== undefined,
+        FLUSH_TIMEOUT_MS,
+      )
       return !status?.uploaded
     },
   }

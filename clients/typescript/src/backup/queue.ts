@@ -19,7 +19,9 @@ const HASHED_CONTACT_PREFIX = `${CONTACT_PREFIX} `
  * A restore downloads the entries after the id `after`. It then fetches the messages that they
  * belong to, for the plaintexts below the key `before`. Each phase adds the number of entries to `done`.
  */
-export type Restore = { done: number; total: number } & ({ phase: 'entries'; after: string } | { phase: 'history'; before: string })
+export type Restore = { done: number; total: number } & (
+  { phase: 'entries'; after: string } | { phase: 'history'; before: string }
+)
 
 /** This device has the keys of the backup. */
 export interface ActiveBackup {
@@ -38,20 +40,31 @@ export interface ActiveBackup {
   problem?: Problem | undefined
 }
 
-export type BackupState = ActiveBackup | { status: 'none' | 'locked'; stopped?: 'replaced' | 'deleted' | undefined }
+export type BackupState =
+  ActiveBackup | { status: 'none' | 'locked'; stopped?: 'replaced' | 'deleted' | undefined }
 
 /** `version` tells whether the entry was queued again during its upload. */
-export interface QueuedEntry { action: 'put' | 'delete'; id: string; version: string }
+export interface QueuedEntry {
+  action: 'put' | 'delete'
+  id: string
+  version: string
+}
 
-export function messageEntryId({ conversation, seq }: Position): string { return `m/${conversation}/${seq.toString(16).padStart(16, '0')}` }
+export function messageEntryId({ conversation, seq }: Position): string {
+  return `m/${conversation}/${seq.toString(16).padStart(16, '0')}`
+}
 
 /** A user id that does not fit is replaced by its hash. User ids are ASCII. */
 export function contactEntryId(user: string): string {
   const id = CONTACT_PREFIX + user
-  return id.length <= ENTRY_ID_BYTES_MAX ? id : HASHED_CONTACT_PREFIX + toHex(sha256(new TextEncoder().encode(user)))
+  return id.length <= ENTRY_ID_BYTES_MAX
+    ? id
+    : HASHED_CONTACT_PREFIX + toHex(sha256(new TextEncoder().encode(user)))
 }
 
-export function isHashedContactId(id: string): boolean { return id.startsWith(HASHED_CONTACT_PREFIX) }
+export function isHashedContactId(id: string): boolean {
+  return id.startsWith(HASHED_CONTACT_PREFIX)
+}
 
 /** The inverse of `messageEntryId`; undefined for any other id. */
 export function parseMessageEntryId(id: string): Position | undefined {
@@ -64,7 +77,10 @@ export async function activeBackup(tx: Tables): Promise<ActiveBackup | undefined
   return state?.status === 'active' ? state : undefined
 }
 
-export async function updateActiveBackup(tx: Tables, modify: (old: ActiveBackup) => ActiveBackup): Promise<void> {
+export async function updateActiveBackup(
+  tx: Tables,
+  modify: (old: ActiveBackup) => ActiveBackup,
+): Promise<void> {
   const state = await activeBackup(tx)
   if (state) await tx.meta.put('backup', modify(state))
 }
@@ -73,7 +89,8 @@ export async function updateActiveBackup(tx: Tables, modify: (old: ActiveBackup)
 export async function queuePut(tx: Tables, id: string): Promise<void> {
   const state = await activeBackup(tx)
   if (!state) return
-  if (!(await tx.backupQueue.get(`put ${id}`))) await tx.meta.put('backup', { ...state, pending: state.pending + 1 })
+  if (!(await tx.backupQueue.get(`put ${id}`)))
+    await tx.meta.put('backup', { ...state, pending: state.pending + 1 })
   await tx.backupQueue.put({ action: 'put', id, version: generateId() })
 }
 

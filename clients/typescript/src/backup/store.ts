@@ -8,15 +8,35 @@ import type { Problem } from '../errors.js'
 import type { ConversationId } from '../ids.js'
 import { putMessage, refreshConversation } from '../message-store.js'
 import { isUndecrypted, type Message } from '../records.js'
-import { ALL_KEYS, CHUNK_ROWS, keyOf, type Plaintext, type Position, type RunTransaction, type Tables } from '../tables.js'
+import {
+  ALL_KEYS,
+  CHUNK_ROWS,
+  keyOf,
+  type Plaintext,
+  type Position,
+  type RunTransaction,
+  type Tables,
+} from '../tables.js'
 import { mergeContact, refreshAllWarnings } from '../verification/store.js'
 import type { Contact } from '../verification/trust.js'
 import { BATCH_ENTRIES_MAX } from './api.js'
 import type { BackupKeys } from './crypto.js'
 import type { EntryContent } from './entries.js'
 import {
-  activeBackup, CONTACT_PREFIX, contactEntryId, isHashedContactId, messageEntryId, parseMessageEntryId, queueDelete, queuePut, unqueuePut,
-  updateActiveBackup, type ActiveBackup, type BackupState, type QueuedEntry, type Restore,
+  activeBackup,
+  CONTACT_PREFIX,
+  contactEntryId,
+  isHashedContactId,
+  messageEntryId,
+  parseMessageEntryId,
+  queueDelete,
+  queuePut,
+  unqueuePut,
+  updateActiveBackup,
+  type ActiveBackup,
+  type BackupState,
+  type QueuedEntry,
+  type Restore,
 } from './queue.js'
 
 /** The cluster's limit for one request. */
@@ -26,9 +46,14 @@ const ENTRY_OVERHEAD_BYTES = 512
 const DAMAGED_IDS_MAX = 1_000
 
 /** A queued upload. `content` is undefined if its source is gone. */
-export interface Upload extends QueuedEntry { content: EntryContent | undefined }
+export interface Upload extends QueuedEntry {
+  content: EntryContent | undefined
+}
 /** A downloaded entry. `content` is undefined if it is damaged. */
-export interface Download { id: string; content: EntryContent | undefined }
+export interface Download {
+  id: string
+  content: EntryContent | undefined
+}
 
 const queued = (action: QueuedEntry['action']) => ({ from: `${action} `, to: `${action}!` })
 
@@ -36,23 +61,39 @@ export class BackupStore {
   constructor(private readonly run: RunTransaction) {}
 
   /** Undefined until the cluster has been asked. */
-  state(): Promise<BackupState | undefined> { return this.run('read', (tx) => tx.meta.get('backup')) }
+  state(): Promise<BackupState | undefined> {
+    return this.run('read', (tx) => tx.meta.get('backup'))
+  }
 
   /** Whether this device has any encrypted message in readable form. */
-  hasPlaintexts(): Promise<boolean> { return this.run('read', async (tx) => (await tx.plaintexts.getAll(ALL_KEYS, 1)).length > 0) }
+  hasPlaintexts(): Promise<boolean> {
+    return this.run('read', async (tx) => (await tx.plaintexts.getAll(ALL_KEYS, 1)).length > 0)
+  }
 
   /** Starts using a backup: its `entries` are restored, and then all that it lacks is uploaded. */
   activate(user: string, keys: BackupKeys, entries: number): Promise<void> {
     return this.run('durable', async (tx) => {
       if ((await tx.meta.get('owner')) !== user) return
-      const restore: Restore | undefined = entries > 0 ? { phase: 'entries', after: '', done: 0, total: 2 * entries } : undefined
-      await reset(tx, { status: 'active', keys, restore, backlogBefore: ALL_KEYS.to, pending: 0, restored: 0, damaged: 0, undecrypted: 0 })
+      const restore: Restore | undefined =
+        entries > 0 ? { phase: 'entries', after: '', done: 0, total: 2 * entries } : undefined
+      await reset(tx, {
+        status: 'active',
+        keys,
+        restore,
+        backlogBefore: ALL_KEYS.to,
+        pending: 0,
+        restored: 0,
+        damaged: 0,
+        undecrypted: 0,
+      })
     })
   }
 
   /** Records that this device deleted the backup. */
   deactivate(user: string): Promise<void> {
-    return this.run('durable', async (tx) => { if ((await tx.meta.get('owner')) === user) await reset(tx, { status: 'none' }) })
+    return this.run('durable', async (tx) => {
+      if ((await tx.meta.get('owner')) === user) await reset(tx, { status: 'none' })
+    })
   }
 
   /** Records which backup the cluster has. `local` is the one whose keys this device had when it asked. */
@@ -60,13 +101,24 @@ export class BackupStore {
     return this.run('write', async (tx) => {
       const old = await tx.meta.get('backup')
       const current = old?.status === 'active' ? old.keys.keyId : undefined
-      if ((await tx.meta.get('owner')) !== user || current !== local || (current && current === remote)) return
+      if (
+        (await tx.meta.get('owner')) !== user ||
+        current !== local ||
+        (current && current === remote)
+      )
+        return
       const wasStopped = old?.status === 'active' || old?.stopped !== undefined
-      await reset(tx, { status: remote ? 'locked' : 'none', stopped: !wasStopped ? undefined : remote ? 'replaced' : 'deleted' })
+      await reset(tx, {
+        status: remote ? 'locked' : 'none',
+        stopped: !wasStopped ? undefined : remote ? 'replaced' : 'deleted',
+      })
     })
   }
 
-  #step<T>(keyId: string, body: (tx: Tables, state: ActiveBackup) => Promise<T>): Promise<T | undefined> {
+  #step<T>(
+    keyId: string,
+    body: (tx: Tables, state: ActiveBackup) => Promise<T>,
+  ): Promise<T | undefined> {
     return this.run('write', async (tx) => {
       const state = await activeBackup(tx)
       return state?.keys.keyId === keyId ? body(tx, state) : undefined
@@ -86,17 +138,24 @@ export class BackupStore {
         // The own row of a device that is not approved has nothing to back up.
         if (changedAt > 0 || outdated) await queuePut(tx, contactEntryId(user))
       }
-      await updateActiveBackup(tx, (state) => ({ ...state, backlogBefore: rows[0] && keyOf(rows[0]) }))
+      await updateActiveBackup(tx, (state) => ({
+        ...state,
+        backlogBefore: rows[0] && keyOf(rows[0]),
+      }))
     })
   }
 
   /** Returns as many queued deletions as fit in one request. */
   nextDeletions(): Promise<string[]> {
-    return this.run('read', async (tx) => (await tx.backupQueue.getAll(queued('delete'), BATCH_ENTRIES_MAX)).map(({ id }) => id))
+    return this.run('read', async (tx) =>
+      (await tx.backupQueue.getAll(queued('delete'), BATCH_ENTRIES_MAX)).map(({ id }) => id),
+    )
   }
 
   completeDeletions(keyId: string, ids: string[]): Promise<void> {
-    return this.#step(keyId, async (tx) => { for (const id of ids) await tx.backupQueue.delete(`delete ${id}`) })
+    return this.#step(keyId, async (tx) => {
+      for (const id of ids) await tx.backupQueue.delete(`delete ${id}`)
+    })
   }
 
   /** Returns as many queued uploads as fit in one request. */
@@ -106,7 +165,9 @@ export class BackupStore {
       let bytes = 0
       for (const entry of await tx.backupQueue.getAll(queued('put'), BATCH_ENTRIES_MAX)) {
         const position = parseMessageEntryId(entry.id)
-        const content = await (position ? tx.plaintexts.get(keyOf(position)) : findContact(tx, entry.id))
+        const content = await (position
+          ? tx.plaintexts.get(keyOf(position))
+          : findContact(tx, entry.id))
         if (content) bytes += ENTRY_OVERHEAD_BYTES + ('body' in content ? content.body.length : 0)
         if (bytes > BATCH_BYTES_MAX && uploads.length > 0) break
         uploads.push({ ...entry, content })
@@ -117,25 +178,35 @@ export class BackupStore {
 
   completeUploads(keyId: string, uploads: Upload[]): Promise<void> {
     return this.#step(keyId, async (tx) => {
-      for (const { id, version } of uploads) if ((await tx.backupQueue.get(`put ${id}`))?.version === version) await unqueuePut(tx, id)
+      for (const { id, version } of uploads)
+        if ((await tx.backupQueue.get(`put ${id}`))?.version === version) await unqueuePut(tx, id)
     })
   }
 
   /** Stores downloaded entries, and with them the restore's next position. Returns whether a contact changed. */
-  async addDownloads(keyId: string, me: string, downloads: Download[], restore?: Restore): Promise<boolean> {
-    return (await this.#step(keyId, async (tx) => {
-      const filled = new Set<ConversationId>()
-      let hasContactChanged = false
-      for (const { id, content } of downloads) {
-        if (!content) await countDamaged(tx, id)
-        else if ('user' in content) hasContactChanged = (await mergeContact(tx, me, content)) || hasContactChanged
-        else if (await addPlaintext(tx, { ...content, backedUpTo: keyId })) filled.add(content.conversation)
-      }
-      for (const id of filled) await refreshConversation(tx, id, me)
-      if (hasContactChanged) await refreshAllWarnings(tx)
-      if (restore) await updateActiveBackup(tx, (state) => ({ ...state, restore }))
-      return hasContactChanged
-    })) ?? false
+  async addDownloads(
+    keyId: string,
+    me: string,
+    downloads: Download[],
+    restore?: Restore,
+  ): Promise<boolean> {
+    return (
+      (await this.#step(keyId, async (tx) => {
+        const filled = new Set<ConversationId>()
+        let hasContactChanged = false
+        for (const { id, content } of downloads) {
+          if (!content) await countDamaged(tx, id)
+          else if ('user' in content)
+            hasContactChanged = (await mergeContact(tx, me, content)) || hasContactChanged
+          else if (await addPlaintext(tx, { ...content, backedUpTo: keyId }))
+            filled.add(content.conversation)
+        }
+        for (const id of filled) await refreshConversation(tx, id, me)
+        if (hasContactChanged) await refreshAllWarnings(tx)
+        if (restore) await updateActiveBackup(tx, (state) => ({ ...state, restore }))
+        return hasContactChanged
+      })) ?? false
+    )
   }
 
   /**
@@ -149,13 +220,19 @@ export class BackupStore {
       const rows = await tx.plaintexts.getAll({ from: '', to: restore.before }, CHUNK_ROWS)
       let unfetched: Position | undefined
       for (const { conversation, seq } of rows.toReversed()) {
-        if (!(await tx.messages.get(keyOf({ conversation, seq })))) unfetched = { conversation, seq }
+        if (!(await tx.messages.get(keyOf({ conversation, seq }))))
+          unfetched = { conversation, seq }
         restore.done += 1
         if (unfetched) break
         restore.before = keyOf({ conversation, seq })
       }
       await tx.meta.put('backup', { ...state, restore: rows.length > 0 ? restore : undefined })
-      return unfetched && { ...unfetched, hasSuccessor: !!(await tx.messages.get(keyOf({ ...unfetched, seq: unfetched.seq + 1 }))) }
+      return (
+        unfetched && {
+          ...unfetched,
+          hasSuccessor: !!(await tx.messages.get(keyOf({ ...unfetched, seq: unfetched.seq + 1 }))),
+        }
+      )
     })
   }
 
@@ -163,16 +240,25 @@ export class BackupStore {
   addHistory(keyId: string, me: string, wanted: Position, messages: Message[]): Promise<void> {
     return this.#step(keyId, async (tx) => {
       // Plaintext must pass the engine's check first, so it is left for a timeline to fetch.
-      const usable = messages.filter(({ conversation, encryption, deleted }) => conversation === wanted.conversation && (encryption || deleted))
+      const usable = messages.filter(
+        ({ conversation, encryption, deleted }) =>
+          conversation === wanted.conversation && (encryption || deleted),
+      )
       for (const message of usable) await putMessage(tx, message)
       await refreshConversation(tx, wanted.conversation, me)
       const before = keyOf(messages.length > 0 ? wanted : { ...wanted, seq: 0 })
-      await updateActiveBackup(tx, (state) => (state.restore?.phase === 'history' ? { ...state, restore: { ...state.restore, before } } : state))
+      await updateActiveBackup(tx, (state) =>
+        state.restore?.phase === 'history'
+          ? { ...state, restore: { ...state.restore, before } }
+          : state,
+      )
     })
   }
 
   /** Returns the next range of undecrypted messages below the key `before`, which spans at most one page of entries. */
-  nextUndecrypted(before: string): Promise<{ conversation: ConversationId; first: number; last: number } | undefined> {
+  nextUndecrypted(
+    before: string,
+  ): Promise<{ conversation: ConversationId; first: number; last: number } | undefined> {
     return this.run('read', async (tx) => {
       const [newest] = await tx.undecrypted.getAll({ from: '', to: before }, 1)
       if (!newest) return undefined
@@ -184,7 +270,11 @@ export class BackupStore {
 }
 
 async function reset(tx: Tables, state: BackupState): Promise<void> {
-  await Promise.all([tx.backupQueue.delete(ALL_KEYS), tx.meta.delete('damagedEntries'), tx.meta.put('backup', state)])
+  await Promise.all([
+    tx.backupQueue.delete(ALL_KEYS),
+    tx.meta.delete('damagedEntries'),
+    tx.meta.put('backup', state),
+  ])
 }
 
 /** Counts a damaged entry, and repairs it if this device has the message. */
@@ -206,16 +296,25 @@ async function findContact(tx: Tables, entryId: string): Promise<Contact | undef
 async function addPlaintext(tx: Tables, plaintext: Plaintext): Promise<boolean> {
   const [key, id] = [keyOf(plaintext), messageEntryId(plaintext)]
   const [message, known, row, deletion] = await Promise.all([
-    tx.messages.get(key), tx.plaintexts.get(key), tx.conversations.get(plaintext.conversation), tx.backupQueue.get(`delete ${id}`),
+    tx.messages.get(key),
+    tx.plaintexts.get(key),
+    tx.conversations.get(plaintext.conversation),
+    tx.backupQueue.get(`delete ${id}`),
   ])
   // A relation without a plaintext has lost its target.
-  if (deletion || message?.deleted || plaintext.seq < (row?.first ?? 1) || (message?.relation && !known)) {
+  if (
+    deletion ||
+    message?.deleted ||
+    plaintext.seq < (row?.first ?? 1) ||
+    (message?.relation && !known)
+  ) {
     await queueDelete(tx, id)
     return false
   }
   if (known && message?.encryption === 'opened') {
     const isSame = known.sender === plaintext.sender && known.messageId === plaintext.messageId
-    if (isSame && known.backedUpTo !== plaintext.backedUpTo) await tx.plaintexts.put({ ...known, backedUpTo: plaintext.backedUpTo })
+    if (isSame && known.backedUpTo !== plaintext.backedUpTo)
+      await tx.plaintexts.put({ ...known, backedUpTo: plaintext.backedUpTo })
     return false
   }
   if (message && !isUndecrypted(message)) return false

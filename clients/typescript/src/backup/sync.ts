@@ -6,7 +6,14 @@ import { ALL_KEYS, keyOf } from '../tables.js'
 import { BackupApi, type BackupRest, type EntryPage } from './api.js'
 import { EntryCipher } from './crypto.js'
 import { decodeEntry, encodeEntry } from './entries.js'
-import { CONTACT_PREFIX, contactEntryId, LEGACY_CONTACT_PREFIX, messageEntryId, type ActiveBackup, type Restore } from './queue.js'
+import {
+  CONTACT_PREFIX,
+  contactEntryId,
+  LEGACY_CONTACT_PREFIX,
+  messageEntryId,
+  type ActiveBackup,
+  type Restore,
+} from './queue.js'
 import type { BackupStore, Download } from './store.js'
 
 /** Delay after a change, so that a burst of messages takes one request. */
@@ -27,7 +34,9 @@ class Backoff {
   dueAt = 0
   #delay = BACKOFF_INITIAL_MS
 
-  get isDue(): boolean { return Date.now() >= this.dueAt }
+  get isDue(): boolean {
+    return Date.now() >= this.dueAt
+  }
 
   defer(atLeast = 0): void {
     this.dueAt = Date.now() + Math.max(atLeast, this.#delay)
@@ -53,13 +62,18 @@ export class BackupSync {
   #isStopped = false
 
   constructor(
-    private readonly me: string, private readonly store: BackupStore, private readonly rest: BackupRest, private readonly listener: BackupListener,
+    private readonly me: string,
+    private readonly store: BackupStore,
+    private readonly rest: BackupRest,
+    private readonly listener: BackupListener,
   ) {
     this.#api = new BackupApi(rest)
   }
 
   /** Signals that the store changed. */
-  wake(): void { this.#runAt(Date.now() + DEBOUNCE_MS) }
+  wake(): void {
+    this.#runAt(Date.now() + DEBOUNCE_MS)
+  }
 
   /** Does all work now, whatever the backoffs. Resolves when nothing more is due. */
   runNow(): Promise<void> {
@@ -77,10 +91,13 @@ export class BackupSync {
     if (this.#isStopped || at >= this.#timerAt) return
     clearTimeout(this.#timer)
     this.#timerAt = at
-    this.#timer = setTimeout(() => {
-      this.#timerAt = Infinity
-      void this.#run()
-    }, Math.min(CHECK_INTERVAL_MS, at - Date.now()))
+    this.#timer = setTimeout(
+      () => {
+        this.#timerAt = Infinity
+        void this.#run()
+      },
+      Math.min(CHECK_INTERVAL_MS, at - Date.now()),
+    )
   }
 
   #run(): Promise<void> {
@@ -112,7 +129,13 @@ export class BackupSync {
     }
     try {
       if (!(await this.#step(state))) {
-        this.#runAt(Math.min(this.#checkAt, this.#lookup.dueAt, this.#upload.isDue ? Infinity : this.#upload.dueAt))
+        this.#runAt(
+          Math.min(
+            this.#checkAt,
+            this.#lookup.dueAt,
+            this.#upload.isDue ? Infinity : this.#upload.dueAt,
+          ),
+        )
         return false
       }
       this.#retry = new Backoff()
@@ -120,7 +143,8 @@ export class BackupSync {
     } catch (error) {
       if (!(error instanceof SynodError)) throw error
       if (this.#isStopped) return false
-      if (isOtherBackup(error) && !(await this.#isStillCurrent(keyId).catch(() => true))) return true
+      if (isOtherBackup(error) && !(await this.#isStillCurrent(keyId).catch(() => true)))
+        return true
       this.#retry.defer(error.problem.retryAfter)
       await this.store.setProblem(keyId, error.problem)
     }
@@ -130,7 +154,8 @@ export class BackupSync {
 
   #resetBackoffs({ keys: { keyId }, undecrypted, restored }: ActiveBackup): void {
     // A restored message suggests that another device is uploading, so more may follow.
-    if (keyId !== this.#keyId || undecrypted + restored !== this.#lookupCause) this.#lookup = new Backoff()
+    if (keyId !== this.#keyId || undecrypted + restored !== this.#lookupCause)
+      this.#lookup = new Backoff()
     this.#lookupCause = undecrypted + restored
     if (keyId === this.#keyId) return
     this.#keyId = keyId
@@ -141,12 +166,16 @@ export class BackupSync {
 
   /** Does the most urgent piece of work. Returns false if there is none. */
   async #step(state: ActiveBackup): Promise<boolean> {
-    const { restore, keys: { keyId } } = state
+    const {
+      restore,
+      keys: { keyId },
+    } = state
     const cipher = await EntryCipher.create(state.keys, this.me)
     if (Date.now() >= this.#checkAt) await this.#check(keyId, cipher)
     else if (restore?.phase === 'entries') await this.#restoreEntries(keyId, cipher, restore)
     else if (state.backlogBefore) await this.store.queueBacklog(keyId)
-    else if ((await this.#sendDeletions(keyId)) || (await this.#sendUploads(keyId, cipher))) return true
+    else if ((await this.#sendDeletions(keyId)) || (await this.#sendUploads(keyId, cipher)))
+      return true
     else if (restore) await this.#restoreHistory(keyId)
     else if (this.#lookup.isDue) await this.#lookUp(keyId, cipher)
     else return false
@@ -167,18 +196,26 @@ export class BackupSync {
     for (const prefix of [CONTACT_PREFIX, LEGACY_CONTACT_PREFIX]) {
       for (let after: string | null = ''; after !== null && !this.#isStopped;) {
         const page = await this.#api.entries(prefix, after)
-        if (await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))) this.listener.onContactsChanged()
+        if (await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page)))
+          this.listener.onContactsChanged()
         after = nextAfter(page, after)
       }
     }
     this.#checkAt = Date.now() + CHECK_INTERVAL_MS
   }
 
-  async #restoreEntries(keyId: string, cipher: EntryCipher, { after, done, total }: Restore & { phase: 'entries' }): Promise<void> {
+  async #restoreEntries(
+    keyId: string,
+    cipher: EntryCipher,
+    { after, done, total }: Restore & { phase: 'entries' },
+  ): Promise<void> {
     const page = await this.#api.entries('m/', after)
     const next = nextAfter(page, after)
     const progress = { done: done + page.entries.length, total }
-    const restore: Restore = next === null ? { ...progress, phase: 'history', before: ALL_KEYS.to } : { ...progress, phase: 'entries', after: next }
+    const restore: Restore =
+      next === null
+        ? { ...progress, phase: 'history', before: ALL_KEYS.to }
+        : { ...progress, phase: 'entries', after: next }
     await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page), restore)
   }
 
@@ -187,10 +224,12 @@ export class BackupSync {
     const wanted = await this.store.nextUnfetched(keyId)
     if (!wanted) return
     const anchor = wanted.hasSuccessor ? { before: wanted.seq + 1 } : { around: wanted.seq }
-    const messages = await this.rest.history(wanted.conversation, anchor, this.me).catch((error: unknown) => {
-      if (isRefusal(error)) return [] // This user has left, or the messages have expired.
-      throw error
-    })
+    const messages = await this.rest
+      .history(wanted.conversation, anchor, this.me)
+      .catch((error: unknown) => {
+        if (isRefusal(error)) return [] // This user has left, or the messages have expired.
+        throw error
+      })
     await this.store.addHistory(keyId, this.me, wanted, messages)
   }
 
@@ -232,7 +271,10 @@ export class BackupSync {
     }
     const { conversation, first, last } = range
     const end = messageEntryId({ conversation, seq: last })
-    for (let after: string | null = messageEntryId({ conversation, seq: first - 1 }); after !== null && after < end && !this.#isStopped;) {
+    for (
+      let after: string | null = messageEntryId({ conversation, seq: first - 1 });
+      after !== null && after < end && !this.#isStopped;
+    ) {
       const page = await this.#api.entries(`m/${conversation}/`, after, last - first + 1)
       await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))
       after = nextAfter(page, after)
@@ -242,19 +284,38 @@ export class BackupSync {
 }
 
 /** Whether the cluster may have another backup than this device's, or none. */
-function isOtherBackup({ code }: SynodError): boolean { return code === 'conflict' || code === 'not_found' }
+function isOtherBackup({ code }: SynodError): boolean {
+  return code === 'conflict' || code === 'not_found'
+}
 
 /** Whether repeating the request would not help. */
 function isRefusal(error: unknown): error is SynodError {
-  return error instanceof SynodError && !error.retryable && !error.problem.unknown && error.status !== undefined && error.status !== 401
+  return (
+    error instanceof SynodError &&
+    !error.retryable &&
+    !error.problem.unknown &&
+    error.status !== undefined &&
+    error.status !== 401
+  )
 }
 
 /** A cursor that does not advance ends the listing. */
-function nextAfter({ next }: EntryPage, after: string): string | null { return next !== null && next > after ? next : null }
+function nextAfter({ next }: EntryPage, after: string): string | null {
+  return next !== null && next > after ? next : null
+}
 
 function decryptPage(keyId: string, cipher: EntryCipher, page: EntryPage): Promise<Download[]> {
-  if (page.keyId !== keyId) throw new SynodError(localProblem('conflict', 'The key backup was replaced.'))
-  return Promise.all(page.entries.map(async ({ id, data }) => {
-    return { id, content: await cipher.decrypt(id, data).then((bytes) => decodeEntry(id, bytes)).catch(() => undefined) }
-  }))
+  if (page.keyId !== keyId)
+    throw new SynodError(localProblem('conflict', 'The key backup was replaced.'))
+  return Promise.all(
+    page.entries.map(async ({ id, data }) => {
+      return {
+        id,
+        content: await cipher
+          .decrypt(id, data)
+          .then((bytes) => decodeEntry(id, bytes))
+          .catch(() => undefined),
+      }
+    }),
+  )
 }

@@ -27,9 +27,13 @@ const SIGNATURES: [RegExp, string][] = [
 
 /** Returns the media type of the content, or `UNKNOWN_TYPE`. */
 export async function sniffType(blob: Blob): Promise<string> {
-  const head = String.fromCharCode(...new Uint8Array(await blob.slice(0, SNIFF_BYTES).arrayBuffer()))
+  const head = String.fromCharCode(
+    ...new Uint8Array(await blob.slice(0, SNIFF_BYTES).arrayBuffer()),
+  )
   return SIGNATURES.find(([signature]) => signature.test(head))?.[1] ?? UNKNOWN_TYPE
 }
 
 /** Returns the same bytes with the type that `sniffType` finds. */
-export async function withSniffedType(blob: Blob): Promise<Blob> { return blob.slice(0, blob.size, await sniffType(blob)) }
+export async function withSniffedType(blob: Blob): Promise<Blob> {
+  return blob.slice(0, blob.size, await sniffType(blob))
+}

@@ -43,7 +43,9 @@ export class Files {
 
   /** Returns the contents of a pending message's file, for a preview; undefined if they are no longer stored. */
   async pending(messageId: string, index: number): Promise<Blob | undefined> {
-    const file = (await this.#store.outbox()).messages.find(({ id }) => id === messageId)?.files[index]
+    const file = (await this.#store.outbox()).messages.find(({ id }) => id === messageId)?.files[
+      index
+    ]
     const blob = file?.uri ? await this.#store.file(file.uri) : file?.blob
     return blob && withSniffedType(blob)
   }
@@ -52,16 +54,26 @@ export class Files {
    * Returns the decrypted contents, and continues on another node if one fails. Small files are cached.
    * The blob's type is that of a recognised picture or recording, or else `application/octet-stream`.
    */
-  async download(uri: string, { signal, onProgress, maxBytes = Infinity }: DownloadOptions = {}): Promise<Blob> {
+  async download(
+    uri: string,
+    { signal, onProgress, maxBytes = Infinity }: DownloadOptions = {},
+  ): Promise<Blob> {
     const [asset, key] = [requireAsset(uri), fileKey(uri)]
     const cached = await this.#store.file(uri)
     if (cached && cached.size <= maxBytes) return withSniffedType(cached)
     const parts: Blob[] = []
     onProgress?.(0)
     for (let from = 0, isLast = false; !isLast; from += SEGMENT_BYTES) {
-      const { bytes, size } = await retrying(() => this.#rest.downloadRange(asset, from, from + SEGMENT_BYTES, signal), signal)
+      const { bytes, size } = await retrying(
+        () => this.#rest.downloadRange(asset, from, from + SEGMENT_BYTES, signal),
+        signal,
+      )
       if ((key ? plaintextSize(size) : size) > maxBytes) {
-        throw new SynodError(localProblem('too_large', `The file is larger than ${maxBytes} bytes.`, { expected: maxBytes }))
+        throw new SynodError(
+          localProblem('too_large', `The file is larger than ${maxBytes} bytes.`, {
+            expected: maxBytes,
+          }),
+        )
       }
       isLast = from + SEGMENT_BYTES >= size
       parts.push(key ? await decryptSegment(bytes, key, parts.length, isLast) : bytes)
@@ -69,7 +81,8 @@ export class Files {
     }
     const blob = await withSniffedType(new Blob(parts))
     // A full disk must not fail the download.
-    if (blob.size <= CACHED_FILE_BYTES_MAX) await this.#store.cacheFile(uri, blob, Date.now()).catch(() => {})
+    if (blob.size <= CACHED_FILE_BYTES_MAX)
+      await this.#store.cacheFile(uri, blob, Date.now()).catch(() => {})
     return blob
   }
 
@@ -79,7 +92,9 @@ export class Files {
    * without an index, is downloaded first.
    * Rejects with `unsupported_file` if the content is neither audio nor video.
    */
-  mediaUrl(uri: string, options: DownloadOptions = {}): Promise<FileUrl> { return this.#open(uri, options, false) }
+  mediaUrl(uri: string, options: DownloadOptions = {}): Promise<FileUrl> {
+    return this.#open(uri, options, false)
+  }
 
   /**
    * Browsers only: loads a file into an element until `signal` aborts. When a link expires or its
@@ -95,14 +110,32 @@ export class Files {
     if (mustDownload || fileKey(uri) || (await this.#store.file(uri))) {
       const blob = await this.download(uri, options)
       requirePlayable(blob.type)
-      return { ...objectUrl(await completeWebm(blob)), size: blob.size, isOtherNode: false, isStale: () => false }
+      return {
+        ...objectUrl(await completeWebm(blob)),
+        size: blob.size,
+        isOtherNode: false,
+        isStale: () => false,
+      }
     }
-    const { bytes, size } = await retrying(() => this.#rest.downloadRange(asset, 0, WEBM_HEAD_BYTES, options.signal), options.signal)
+    const { bytes, size } = await retrying(
+      () => this.#rest.downloadRange(asset, 0, WEBM_HEAD_BYTES, options.signal),
+      options.signal,
+    )
     requirePlayable(await sniffType(bytes))
-    if (size <= COMPLETED_BYTES_MAX && isLiveWebm(new Uint8Array(await bytes.arrayBuffer()))) return this.#open(uri, options, true)
-    const { url } = await retrying(() => this.#rest.call<{ url: string }>('POST', `/v1/assets/${asset}/link`), options.signal)
+    if (size <= COMPLETED_BYTES_MAX && isLiveWebm(new Uint8Array(await bytes.arrayBuffer())))
+      return this.#open(uri, options, true)
+    const { url } = await retrying(
+      () => this.#rest.call<{ url: string }>('POST', `/v1/assets/${asset}/link`),
+      options.signal,
+    )
     const { baseUrl, origin } = this.#rest
-    return { url: baseUrl + url, release() {}, size, isOtherNode: baseUrl !== origin, isStale: () => this.#rest.baseUrl !== baseUrl }
+    return {
+      url: baseUrl + url,
+      release() {},
+      size,
+      isOtherNode: baseUrl !== origin,
+      isStale: () => this.#rest.baseUrl !== baseUrl,
+    }
   }
 }
 
@@ -113,7 +146,9 @@ function requireAsset(uri: string): string {
   return asset
 }
 
-function requirePlayable(type: string): void { if (!/^(audio|video)\//.test(type)) throw unsupportedFile() }
+function requirePlayable(type: string): void {
+  if (!/^(audio|video)\//.test(type)) throw unsupportedFile()
+}
 
 /** Repeats a request that may succeed later. Each attempt goes to the node that is connected by then. */
 async function retrying<T>(request: () => Promise<T>, signal: AbortSignal | undefined): Promise<T> {

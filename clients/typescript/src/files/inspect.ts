@@ -11,9 +11,15 @@ const PIXELS_MAX = 50_000_000
 const METADATA_TIMEOUT_MS = 3_000
 
 /** A URL that is valid until `release` is called. */
-export interface FileUrl { url: string; release(this: void): void }
+export interface FileUrl {
+  url: string
+  release(this: void): void
+}
 /** `width` and `height` are in pixels. */
-export interface Picture extends FileUrl { width: number; height: number }
+export interface Picture extends FileUrl {
+  width: number
+  height: number
+}
 
 export function objectUrl(blob: Blob): FileUrl {
   const url = URL.createObjectURL(blob)
@@ -21,7 +27,9 @@ export function objectUrl(blob: Blob): FileUrl {
 }
 
 export function unsupportedFile(): SynodError {
-  return new SynodError(localProblem('unsupported_file', 'The file is damaged, or has a format that cannot be shown.'))
+  return new SynodError(
+    localProblem('unsupported_file', 'The file is damaged, or has a format that cannot be shown.'),
+  )
 }
 
 /**
@@ -35,10 +43,16 @@ export async function openPicture(blob: Blob): Promise<Picture> {
   try {
     // Loading reads only the header. The pixels are decoded when an image is painted.
     const image = new Image()
-    await new Promise((onload, reject) => Object.assign(image, { onload, onerror: () => reject(unsupportedFile()), src: url }))
+    await new Promise((onload, reject) =>
+      Object.assign(image, { onload, onerror: () => reject(unsupportedFile()), src: url }),
+    )
     const { naturalWidth: width, naturalHeight: height } = image
     if (width * height <= PIXELS_MAX) return { url, release, width, height }
-    throw new SynodError(localProblem('too_many_pixels', 'The picture is too large to be shown.', { expected: PIXELS_MAX }))
+    throw new SynodError(
+      localProblem('too_many_pixels', 'The picture is too large to be shown.', {
+        expected: PIXELS_MAX,
+      }),
+    )
   } catch (error) {
     release()
     throw error
@@ -47,7 +61,8 @@ export async function openPicture(blob: Blob): Promise<Picture> {
 
 /** Browsers only: adds the dimensions and duration of a picture or recording to a file, if they can be read. */
 export async function describeFile(file: File): Promise<FileToSend> {
-  if (/^(audio|video)\//.test(file.type)) return { file, ...(await measureRecording(await withSniffedType(file))) }
+  if (/^(audio|video)\//.test(file.type))
+    return { file, ...(await measureRecording(await withSniffedType(file))) }
   const picture = await openPicture(file).catch(() => undefined)
   picture?.release()
   return { file, width: picture?.width, height: picture?.height }
@@ -61,7 +76,11 @@ async function measureRecording(blob: Blob): Promise<MediaInfo> {
     setTimeout(done, METADATA_TIMEOUT_MS)
     Object.assign(video, { preload: 'metadata', onloadedmetadata: done, onerror: done, src: url })
   })
-  const info = { width: video.videoWidth, height: video.videoHeight, durationMs: video.duration * 1_000 }
+  const info = {
+    width: video.videoWidth,
+    height: video.videoHeight,
+    durationMs: video.duration * 1_000,
+  }
   video.removeAttribute('src')
   video.load()
   release()

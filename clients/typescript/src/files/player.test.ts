@@ -10,27 +10,50 @@ class FakeElement extends EventTarget {
   playbackRate = 1
   url = ''
 
-  constructor(private readonly accepts: (url: string) => boolean) { super() }
+  constructor(private readonly accepts: (url: string) => boolean) {
+    super()
+  }
 
   set src(url: string) {
     Object.assign(this, { url, currentTime: 0, paused: true, seeking: false, playbackRate: 1 })
     queueMicrotask(() => this.fire(this.accepts(url) ? 'loadedmetadata' : 'error'))
   }
-  async play() { this.paused = false }
-  removeAttribute() { this.url = '' }
+  async play() {
+    this.paused = false
+  }
+  removeAttribute() {
+    this.url = ''
+  }
   load() {}
-  fire(type: string) { this.dispatchEvent(new Event(type)) }
+  fire(type: string) {
+    this.dispatchEvent(new Event(type))
+  }
 }
 
 function start(accepts: (url: string) => boolean, fields: Partial<MediaUrl> = {}) {
-  const [element, controller, onError, unreleased] = [new FakeElement(accepts), new AbortController(), vi.fn(), new Set<string>()]
+  const [element, controller, onError, unreleased] = [
+    new FakeElement(accepts),
+    new AbortController(),
+    vi.fn(),
+    new Set<string>(),
+  ]
   let count = 0
   const open = async (mustDownload: boolean): Promise<MediaUrl> => {
-    const url = mustDownload ? 'blob' : `link ${count += 1}`
+    const url = mustDownload ? 'blob' : `link ${(count += 1)}`
     unreleased.add(url)
-    return { url, size: 1, release: () => unreleased.delete(url), isOtherNode: false, isStale: () => false, ...(!mustDownload && fields) }
+    return {
+      url,
+      size: 1,
+      release: () => unreleased.delete(url),
+      isOtherNode: false,
+      isStale: () => false,
+      ...(!mustDownload && fields),
+    }
   }
-  const loaded = attachPlayer(element as unknown as HTMLMediaElement, open, { signal: controller.signal, onError })
+  const loaded = attachPlayer(element as unknown as HTMLMediaElement, open, {
+    signal: controller.signal,
+    onError,
+  })
   return { element, controller, onError, unreleased, loaded }
 }
 
@@ -39,7 +62,10 @@ const nextTask = () => new Promise((resolve) => setTimeout(resolve))
 test('each failure at a new position continues with a new link, and aborting releases everything', async () => {
   const { element, controller, onError, unreleased, loaded } = start(() => true)
   await loaded
-  for (const [url, currentTime] of [['link 2', 10], ['link 3', 20]] as const) {
+  for (const [url, currentTime] of [
+    ['link 2', 10],
+    ['link 3', 20],
+  ] as const) {
     element.fire('play')
     await nextTask()
     Object.assign(element, { currentTime, paused: true, playbackRate: 2 }).fire('error')

@@ -36,22 +36,40 @@ export interface MediaUrl extends FileUrl {
 type OpenUrl = (mustDownload: boolean) => Promise<MediaUrl>
 
 /** Where playback was interrupted. `position` is in seconds. */
-export interface PlaybackState { position: number; isPlaying: boolean; rate: number }
+export interface PlaybackState {
+  position: number
+  isPlaying: boolean
+  rate: number
+}
 
 /** See `Files.attach`. */
-export function attachPlayer(element: HTMLMediaElement, open: OpenUrl, options: PlayerOptions): Promise<void> {
-  return new Promise((resolve, reject) => { supply(element, open, options, resolve).catch(reject) })
+export function attachPlayer(
+  element: HTMLMediaElement,
+  open: OpenUrl,
+  options: PlayerOptions,
+): Promise<void> {
+  return new Promise((resolve, reject) => {
+    supply(element, open, options, resolve).catch(reject)
+  })
 }
 
 /** Runs until the signal aborts or playback fails. Rejects only if that happens before `onLoaded`. */
-async function supply(element: HTMLMediaElement, open: OpenUrl, { signal, onError }: PlayerOptions, onLoaded: () => void): Promise<void> {
+async function supply(
+  element: HTMLMediaElement,
+  open: OpenUrl,
+  { signal, onError }: PlayerOptions,
+  onLoaded: () => void,
+): Promise<void> {
   let state: PlaybackState = { position: 0, isPlaying: false, rate: 1 }
   let failure: { position: number; at: number } | undefined
   let source: MediaUrl | undefined
   let mustDownload = false
   let hasLoaded = false
   // This happens at once, because the caller may attach another file next.
-  const empty = () => { element.removeAttribute('src'); element.load() }
+  const empty = () => {
+    element.removeAttribute('src')
+    element.load()
+  }
   signal.addEventListener('abort', empty, { once: true })
   try {
     for (;;) {
@@ -67,7 +85,10 @@ async function supply(element: HTMLMediaElement, open: OpenUrl, { signal, onErro
         state = await untilInterrupted(element, source, signal)
       }
       if (source.isStale()) continue
-      const isRepeated = failure && Math.abs(failure.position - state.position) <= SAME_POSITION_SECONDS && Date.now() - failure.at < SAME_FAILURE_MS
+      const isRepeated =
+        failure &&
+        Math.abs(failure.position - state.position) <= SAME_POSITION_SECONDS &&
+        Date.now() - failure.at < SAME_FAILURE_MS
       if (isRepeated && !source.isOtherNode) throw unsupportedFile()
       if (isRepeated) mustDownload = true
       failure = { position: state.position, at: Date.now() }
@@ -81,7 +102,12 @@ async function supply(element: HTMLMediaElement, open: OpenUrl, { signal, onErro
 }
 
 /** Returns whether the element accepted the URL. */
-async function load(element: HTMLMediaElement, { url, size }: MediaUrl, state: PlaybackState, signal: AbortSignal): Promise<boolean> {
+async function load(
+  element: HTMLMediaElement,
+  { url, size }: MediaUrl,
+  state: PlaybackState,
+  signal: AbortSignal,
+): Promise<boolean> {
   if (element.preload === 'none') element.preload = 'metadata'
   element.src = url
   if ((await nextEvent(element, ['loadedmetadata', 'error'], signal)) === 'error') return false
@@ -89,7 +115,10 @@ async function load(element: HTMLMediaElement, { url, size }: MediaUrl, state: P
   if (mustScan) {
     // `MediaRecorder` may write no duration. Seeking past the end makes the browser find it.
     element.currentTime = Number.MAX_SAFE_INTEGER
-    if ((await nextEvent(element, ['durationchange', 'error'], signal, SCAN_TIMEOUT_MS)) === 'error') return false
+    if (
+      (await nextEvent(element, ['durationchange', 'error'], signal, SCAN_TIMEOUT_MS)) === 'error'
+    )
+      return false
   }
   if (mustScan || state.position > 0) element.currentTime = state.position
   element.playbackRate = state.rate
@@ -99,26 +128,43 @@ async function load(element: HTMLMediaElement, { url, size }: MediaUrl, state: P
 }
 
 /** Waits until the element fails, or waits for data from a node that the client has left. */
-async function untilInterrupted(element: HTMLMediaElement, source: MediaUrl, signal: AbortSignal): Promise<PlaybackState> {
+async function untilInterrupted(
+  element: HTMLMediaElement,
+  source: MediaUrl,
+  signal: AbortSignal,
+): Promise<PlaybackState> {
   // Chromium sets `paused` before it reports an error, but fires `pause` afterwards.
   let isPlaying = !element.paused
-  const isStarved = () => element.seeking || (isPlaying && element.readyState < element.HAVE_FUTURE_DATA)
+  const isStarved = () =>
+    element.seeking || (isPlaying && element.readyState < element.HAVE_FUTURE_DATA)
   for (;;) {
     // A browser retries a dead node for half a minute, and the client moves at some point in that time.
-    const event = await nextEvent(element, ['error', 'seeking', 'waiting', 'play', 'pause'], signal, isStarved() ? STALE_CHECK_MS : undefined)
+    const event = await nextEvent(
+      element,
+      ['error', 'seeking', 'waiting', 'play', 'pause'],
+      signal,
+      isStarved() ? STALE_CHECK_MS : undefined,
+    )
     if (event === 'error' && element.error?.message.includes(NO_SOUND_DEVICE)) continue
     if (event === 'play' || event === 'pause') isPlaying = event === 'play'
-    if (event === 'error' || (isStarved() && source.isStale())) return { position: element.currentTime, isPlaying, rate: element.playbackRate }
+    if (event === 'error' || (isStarved() && source.isStale()))
+      return { position: element.currentTime, isPlaying, rate: element.playbackRate }
   }
 }
 
 /** Resolves with the type of the next of these events, or with `timeout`. */
-function nextEvent(target: EventTarget, types: string[], signal: AbortSignal, timeoutMs?: number): Promise<string> {
+function nextEvent(
+  target: EventTarget,
+  types: string[],
+  signal: AbortSignal,
+  timeoutMs?: number,
+): Promise<string> {
   signal.throwIfAborted()
   const done = new AbortController()
   let timer: ReturnType<typeof setTimeout> | undefined
   return new Promise<string>((resolve, reject) => {
-    for (const type of types) target.addEventListener(type, () => resolve(type), { signal: done.signal })
+    for (const type of types)
+      target.addEventListener(type, () => resolve(type), { signal: done.signal })
     signal.addEventListener('abort', () => reject(signal.reason), { signal: done.signal })
     if (timeoutMs !== undefined) timer = setTimeout(resolve, timeoutMs, 'timeout')
   }).finally(() => {

@@ -13,7 +13,8 @@ const DISCARDED = Symbol('discarded')
 /** Converts an entry of `SendOptions.files` to its form in the outbox. */
 export function toOutgoingFile(entry: File | FileToSend): OutgoingFile {
   const { file, ...info } = typeof entry === 'object' && 'file' in entry ? entry : { file: entry }
-  if (typeof file?.size !== 'number' || typeof file.slice !== 'function') throw invalid('files', 'must be files. Wrap bytes in `new File([bytes], name)`')
+  if (typeof file?.size !== 'number' || typeof file.slice !== 'function')
+    throw invalid('files', 'must be files. Wrap bytes in `new File([bytes], name)`')
   return { name: file.name, type: file.type, size: file.size, blob: file, ...validMediaInfo(info) }
 }
 
@@ -21,15 +22,22 @@ export class Uploader {
   /** By message id. */
   readonly #running = new Map<string, AbortController>()
 
-  constructor(private readonly store: Store, private readonly rest: RestClient, private readonly emit: (event: LiveEvent) => void) {}
+  constructor(
+    private readonly store: Store,
+    private readonly rest: RestClient,
+    private readonly emit: (event: LiveEvent) => void,
+  ) {}
 
   /** Cancels the uploads of the messages that are no longer in the outbox. */
   cancelDiscarded(outbox: OutgoingMessage[]): void {
-    for (const [id, controller] of this.#running) if (!outbox.some((message) => message.id === id)) controller.abort(DISCARDED)
+    for (const [id, controller] of this.#running)
+      if (!outbox.some((message) => message.id === id)) controller.abort(DISCARDED)
   }
 
   /** Interrupts all uploads. The next leader resumes them. */
-  stop(): void { for (const controller of this.#running.values()) controller.abort() }
+  stop(): void {
+    for (const controller of this.#running.values()) controller.abort()
+  }
 
   /** Uploads the remaining files of a message. Returns why that failed, if it did. `isEncrypted` is asked for each file. */
   async upload(message: OutgoingMessage, isEncrypted: () => boolean): Promise<Problem | undefined> {
@@ -38,7 +46,8 @@ export class Uploader {
     try {
       await this.#checkSizes(message.files, isEncrypted())
       for (const [index, file] of message.files.entries()) {
-        if (!file.uri && file.blob) await this.#uploadFile(message, index, file.blob, isEncrypted(), controller.signal)
+        if (!file.uri && file.blob)
+          await this.#uploadFile(message, index, file.blob, isEncrypted(), controller.signal)
       }
       return undefined
     } catch (error) {
@@ -55,23 +64,45 @@ export class Uploader {
     const limit = isEncrypted ? plaintextSize(stored) : stored
     const large = files.find(({ uri, size }) => !uri && size > limit)
     if (!large) return
-    throw new SynodError(localProblem('too_large', `${large.name} is larger than the limit of ${limit} bytes.`, { field: 'files', expected: limit }))
+    throw new SynodError(
+      localProblem('too_large', `${large.name} is larger than the limit of ${limit} bytes.`, {
+        field: 'files',
+        expected: limit,
+      }),
+    )
   }
 
-  async #uploadFile({ id, files }: OutgoingMessage, index: number, blob: Blob, isEncrypted: boolean, signal: AbortSignal): Promise<void> {
+  async #uploadFile(
+    { id, files }: OutgoingMessage,
+    index: number,
+    blob: Blob,
+    isEncrypted: boolean,
+    signal: AbortSignal,
+  ): Promise<void> {
     const file = files[index]!
     const onProgress = (fileFraction: number) => {
-      const fraction = (totalSize(files.slice(0, index)) + fileFraction * file.size) / totalSize(files)
-      this.emit({ kind: 'progress', progress: { messageId: id, fraction: fraction || 0, fileIndex: index, fileFraction } })
+      const fraction =
+        (totalSize(files.slice(0, index)) + fileFraction * file.size) / totalSize(files)
+      this.emit({
+        kind: 'progress',
+        progress: { messageId: id, fraction: fraction || 0, fileIndex: index, fileFraction },
+      })
     }
     // An upload resumes only if its key, or lack of one, is unchanged.
     const key = isEncrypted ? file.upload?.key || generateFileKey() : ''
     let at = file.upload?.key === key ? file.upload.at : undefined
     try {
-      const path = await this.rest.upload(key ? encryptFile(blob, key) : blob, key ? { name: '', type: '' } : file, {
-        resumeFrom: at, signal, onProgress,
-        onCreated: (created) => this.store.saveUploadState(id, index, { at: (at = created), key }),
-      })
+      const path = await this.rest.upload(
+        key ? encryptFile(blob, key) : blob,
+        key ? { name: '', type: '' } : file,
+        {
+          resumeFrom: at,
+          signal,
+          onProgress,
+          onCreated: (created) =>
+            this.store.saveUploadState(id, index, { at: (at = created), key }),
+        },
+      )
       await this.store.finishUpload(id, index, attachmentUri(path, key, file))
       onProgress(1)
     } catch (error) {
@@ -82,4 +113,6 @@ export class Uploader {
   }
 }
 
-function totalSize(files: OutgoingFile[]): number { return files.reduce((sum, { size }) => sum + size, 0) }
+function totalSize(files: OutgoingFile[]): number {
+  return files.reduce((sum, { size }) => sum + size, 0)
+}

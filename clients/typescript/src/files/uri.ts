@@ -12,31 +12,50 @@ export interface MediaInfo {
 }
 
 /** A file with its description, for `SendOptions.files`. */
-export interface FileToSend extends MediaInfo { file: File }
+export interface FileToSend extends MediaInfo {
+  file: File
+}
 
 const parameters = (uri: string) => new URLSearchParams(uri.split('#')[1] ?? '')
-const positive = (number: unknown) => (typeof number === 'number' && number >= 1 && number < 2 ** 32 ? Math.round(number) : undefined)
+const positive = (number: unknown) =>
+  typeof number === 'number' && number >= 1 && number < 2 ** 32 ? Math.round(number) : undefined
 
 /** Returns only the fields of `MediaInfo` that are set and valid. */
 export function validMediaInfo({ width, height, durationMs, voice }: MediaInfo): MediaInfo {
-  const fields = { width: positive(width), height: positive(height), durationMs: positive(durationMs), voice: voice === true || undefined }
+  const fields = {
+    width: positive(width),
+    height: positive(height),
+    durationMs: positive(durationMs),
+    voice: voice === true || undefined,
+  }
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined))
 }
 
 /** Returns the description in an attachment's URI. Numbers are positive integers, or absent. */
 export function mediaInfo(uri: string): MediaInfo {
   const { width, height, durationMs, voice } = Object.fromEntries(parameters(uri))
-  return validMediaInfo({ width: Number(width), height: Number(height), durationMs: Number(durationMs), voice: voice === 'true' })
+  return validMediaInfo({
+    width: Number(width),
+    height: Number(height),
+    durationMs: Number(durationMs),
+    voice: voice === 'true',
+  })
 }
 
 /** Returns the key in an attachment's URI; empty if the file is not encrypted. */
-export function fileKey(uri: string): string { return parameters(uri).get('key') ?? '' }
+export function fileKey(uri: string): string {
+  return parameters(uri).get('key') ?? ''
+}
 
 /** Returns whether the file is end-to-end encrypted, and so must be downloaded before it plays. */
-export function isEncryptedFile(uri: string): boolean { return fileKey(uri) !== '' }
+export function isEncryptedFile(uri: string): boolean {
+  return fileKey(uri) !== ''
+}
 
 /** Appends the key, unless it is empty, and the description to an asset's path. */
 export function attachmentUri(path: string, key: string, info: MediaInfo): string {
-  const fields = Object.entries({ ...(key && { key }), ...validMediaInfo(info) }).map(([name, value]) => `${name}=${value}`)
+  const fields = Object.entries({ ...(key && { key }), ...validMediaInfo(info) }).map(
+    ([name, value]) => `${name}=${value}`,
+  )
   return fields.length > 0 ? `${path}#${fields.join('&')}` : path
 }

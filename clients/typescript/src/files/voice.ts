@@ -5,7 +5,11 @@ import type { FileToSend } from './uri.js'
 import { completeWebm } from './webm.js'
 
 /** The formats to record in, best first, with their file extensions. */
-const FORMATS = [['audio/webm;codecs=opus', 'webm'], ['audio/ogg;codecs=opus', 'ogg'], ['audio/mp4', 'm4a']] as const
+const FORMATS = [
+  ['audio/webm;codecs=opus', 'webm'],
+  ['audio/ogg;codecs=opus', 'ogg'],
+  ['audio/mp4', 'm4a'],
+] as const
 const BITS_PER_SECOND = 48_000
 /** A recording is held in memory, and one that was forgotten must end. */
 const DURATION_MS_MAX = 60 * 60_000
@@ -21,7 +25,11 @@ export interface VoiceRecording {
 
 /** Returns whether this runtime can record. A page that is not a secure context cannot. */
 export function canRecordVoice(): boolean {
-  return typeof MediaRecorder !== 'undefined' && navigator.mediaDevices !== undefined && supportedFormat() !== undefined
+  return (
+    typeof MediaRecorder !== 'undefined' &&
+    navigator.mediaDevices !== undefined &&
+    supportedFormat() !== undefined
+  )
 }
 
 const supportedFormat = () => FORMATS.find(([type]) => MediaRecorder.isTypeSupported(type))
@@ -37,14 +45,20 @@ export async function recordVoice(): Promise<VoiceRecording> {
     return record(stream)
   } catch (cause) {
     if (stream) release(stream)
-    const problem = (cause as Error).name === 'NotAllowedError'
-      ? localProblem('microphone_denied', 'The browser does not allow this page to use the microphone.')
-      : localProblem('microphone_unavailable', 'No microphone can be used.')
+    const problem =
+      (cause as Error).name === 'NotAllowedError'
+        ? localProblem(
+            'microphone_denied',
+            'The browser does not allow this page to use the microphone.',
+          )
+        : localProblem('microphone_unavailable', 'No microphone can be used.')
     throw new SynodError(problem, { cause })
   }
 }
 
-function release(stream: MediaStream): void { for (const track of stream.getTracks()) track.stop() }
+function release(stream: MediaStream): void {
+  for (const track of stream.getTracks()) track.stop()
+}
 
 function record(stream: MediaStream): VoiceRecording {
   const [mimeType, extension] = supportedFormat() ?? FORMATS[0]
@@ -64,14 +78,20 @@ function record(stream: MediaStream): VoiceRecording {
   }
   const timer = setTimeout(stop, DURATION_MS_MAX)
   // The recorder also stops by itself, after an error or when the microphone is unplugged.
-  const stopped = new Promise((resolve) => { recorder.onstop = resolve }).then(stop)
+  const stopped = new Promise((resolve) => {
+    recorder.onstop = resolve
+  }).then(stop)
   return {
-    get elapsedMs() { return elapsedMs() },
+    get elapsedMs() {
+      return elapsedMs()
+    },
     cancel: stop,
     async finish() {
       stop()
       await stopped
-      const file = new File([await completeWebm(new Blob(parts))], `voice-note.${extension}`, { type: mimeType.split(';')[0]! })
+      const file = new File([await completeWebm(new Blob(parts))], `voice-note.${extension}`, {
+        type: mimeType.split(';')[0]!,
+      })
       return file.size > 0 ? { file, durationMs: elapsedMs(), voice: true } : undefined
     },
   }

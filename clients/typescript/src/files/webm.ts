@@ -9,10 +9,27 @@ export const WEBM_HEAD_BYTES = 128
 export const COMPLETED_BYTES_MAX = 256 << 20
 
 const ID = {
-  ebml: 0x1a45dfa3, segment: 0x18538067, info: 0x1549a966, timestampScale: 0x2ad7b1, duration: 0x4489,
-  tracks: 0x1654ae6b, trackEntry: 0xae, trackNumber: 0xd7, trackType: 0x83,
-  cluster: 0x1f43b675, timestamp: 0xe7, simpleBlock: 0xa3, blockGroup: 0xa0, block: 0xa1, referenceBlock: 0xfb,
-  cues: 0x1c53bb6b, cuePoint: 0xbb, cueTime: 0xb3, cueTrackPositions: 0xb7, cueTrack: 0xf7, cueClusterPosition: 0xf1,
+  ebml: 0x1a45dfa3,
+  segment: 0x18538067,
+  info: 0x1549a966,
+  timestampScale: 0x2ad7b1,
+  duration: 0x4489,
+  tracks: 0x1654ae6b,
+  trackEntry: 0xae,
+  trackNumber: 0xd7,
+  trackType: 0x83,
+  cluster: 0x1f43b675,
+  timestamp: 0xe7,
+  simpleBlock: 0xa3,
+  blockGroup: 0xa0,
+  block: 0xa1,
+  referenceBlock: 0xfb,
+  cues: 0x1c53bb6b,
+  cuePoint: 0xbb,
+  cueTime: 0xb3,
+  cueTrackPositions: 0xb7,
+  cueTrack: 0xf7,
+  cueClusterPosition: 0xf1,
 }
 const [VIDEO_TRACK, AUDIO_TRACK] = [1, 2]
 const KEY_FRAME = 0x80
@@ -24,9 +41,19 @@ const ELEMENTS_MAX = 1_000_000
 
 type Bytes = Uint8Array<ArrayBuffer>
 /** Offsets in the file. `end` is infinite if the size is unknown. */
-interface Element { id: number; start: number; body: number; end: number }
+interface Element {
+  id: number
+  start: number
+  body: number
+  end: number
+}
 /** `keyTime` is the time of the first key frame of the indexed track. */
-interface Cluster { body: number; end: number; time: number; keyTime?: number }
+interface Cluster {
+  body: number
+  end: number
+  time: number
+  keyTime?: number
+}
 
 /** Returns whether a file that starts with these bytes is WebM of unknown length. */
 export function isLiveWebm(head: Bytes): boolean {
@@ -37,7 +64,11 @@ export function isLiveWebm(head: Bytes): boolean {
 
 /** Returns a live WebM file with sizes, a duration and an index. Returns any other file as it is. */
 export async function completeWebm(blob: Blob): Promise<Blob> {
-  if (blob.size > COMPLETED_BYTES_MAX || !isLiveWebm(new Uint8Array(await blob.slice(0, WEBM_HEAD_BYTES).arrayBuffer()))) return blob
+  if (
+    blob.size > COMPLETED_BYTES_MAX ||
+    !isLiveWebm(new Uint8Array(await blob.slice(0, WEBM_HEAD_BYTES).arrayBuffer()))
+  )
+    return blob
   const parts = rewrite(new Uint8Array(await blob.arrayBuffer()))
   return parts ? new Blob(parts, { type: blob.type }) : blob
 }
@@ -64,14 +95,18 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       tracks = element
       for (const entry of reader.elements(element.body, element.end)) {
         if (entry.id !== ID.trackEntry) continue
-        const [track, type] = [numberIn(entry, ID.trackNumber) ?? 0, numberIn(entry, ID.trackType) ?? 0]
+        const [track, type] = [
+          numberIn(entry, ID.trackNumber) ?? 0,
+          numberIn(entry, ID.trackType) ?? 0,
+        ]
         // A block has one byte for the number of its track, in every recorder.
         if (track > 0x7f) return undefined
         trackTypes.set(track, type)
         if (!indexedTrack || type === VIDEO_TRACK) indexedTrack = track
       }
     } else if (element.id === ID.cluster) {
-      if (clusters.push({ body: element.body, end: element.body, time: 0 }) > CLUSTERS_MAX) return undefined
+      if (clusters.push({ body: element.body, end: element.body, time: 0 }) > CLUSTERS_MAX)
+        return undefined
     } else if (cluster && element.id === ID.timestamp) {
       cluster.time = readNumber(bytes, element.body, element.end)
     } else if (cluster && (element.id === ID.simpleBlock || element.id === ID.blockGroup)) {
@@ -82,7 +117,9 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       const [track, flagsAt] = [bytes[block.body]! & 0x7f, block.body + 3]
       const time = cluster.time + ((readNumber(bytes, block.body + 1, flagsAt) << 16) >> 16)
       if (isSimple && trackTypes.get(track) === AUDIO_TRACK) bytes[flagsAt]! |= KEY_FRAME
-      const isKey = isSimple ? bytes[flagsAt]! & KEY_FRAME : !reader.findChild(element, ID.referenceBlock)
+      const isKey = isSimple
+        ? bytes[flagsAt]! & KEY_FRAME
+        : !reader.findChild(element, ID.referenceBlock)
       if (isKey && track === indexedTrack) cluster.keyTime ??= Math.max(0, time)
       duration = Math.max(duration, time + 1)
       cluster.end = element.end
@@ -92,19 +129,46 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
 
   const durationBytes = new Uint8Array(8)
   new DataView(durationBytes.buffer).setFloat64(0, duration)
-  const head = [...encode(ID.info, [...encodeNumber(ID.timestampScale, scaleNs), ...encode(ID.duration, [durationBytes])]), bytes.subarray(tracks.start, tracks.end)]
-  const filled = clusters.filter(({ body, end }) => end > body).map(({ body, end, keyTime }) => ({ keyTime, parts: encode(ID.cluster, [bytes.subarray(body, end)]) }))
+  const head = [
+    ...encode(ID.info, [
+      ...encodeNumber(ID.timestampScale, scaleNs),
+      ...encode(ID.duration, [durationBytes]),
+    ]),
+    bytes.subarray(tracks.start, tracks.end),
+  ]
+  const filled = clusters
+    .filter(({ body, end }) => end > body)
+    .map(({ body, end, keyTime }) => ({
+      keyTime,
+      parts: encode(ID.cluster, [bytes.subarray(body, end)]),
+    }))
   const encodeCues = (firstPosition: number) => {
     let next = firstPosition
-    return encode(ID.cues, filled.flatMap(({ keyTime, parts }) => {
-      const position = [...encodeNumber(ID.cueTrack, indexedTrack), ...encodeNumber(ID.cueClusterPosition, next)]
-      next += lengthOf(parts)
-      return keyTime === undefined ? [] : concat(encode(ID.cuePoint, [...encodeNumber(ID.cueTime, keyTime), ...encode(ID.cueTrackPositions, position)]))
-    }))
+    return encode(
+      ID.cues,
+      filled.flatMap(({ keyTime, parts }) => {
+        const position = [
+          ...encodeNumber(ID.cueTrack, indexedTrack),
+          ...encodeNumber(ID.cueClusterPosition, next),
+        ]
+        next += lengthOf(parts)
+        return keyTime === undefined
+          ? []
+          : concat(
+              encode(ID.cuePoint, [
+                ...encodeNumber(ID.cueTime, keyTime),
+                ...encode(ID.cueTrackPositions, position),
+              ]),
+            )
+      }),
+    )
   }
   // Numbers have a fixed width, so the length of the index does not depend on the positions in it.
   const cues = encodeCues(lengthOf(head) + lengthOf(encodeCues(0)))
-  return [bytes.subarray(0, header.end), ...encode(ID.segment, [...head, ...cues, ...filled.flatMap(({ parts }) => parts)])]
+  return [
+    bytes.subarray(0, header.end),
+    ...encode(ID.segment, [...head, ...cues, ...filled.flatMap(({ parts }) => parts)]),
+  ]
 }
 
 /** Reads at most `ELEMENTS_MAX` elements of a file. */
@@ -113,11 +177,16 @@ class ElementReader {
 
   constructor(private readonly bytes: Bytes) {}
 
-  get isExhausted(): boolean { return this.#count >= ELEMENTS_MAX }
+  get isExhausted(): boolean {
+    return this.#count >= ELEMENTS_MAX
+  }
 
   /** Lists the elements in a range, up to the first that is cut off. A cluster is followed by its children. */
   *elements(from: number, to: number): Generator<Element> {
-    for (let element = readElement(this.bytes, from); element && element.body <= to && !this.isExhausted;) {
+    for (
+      let element = readElement(this.bytes, from);
+      element && element.body <= to && !this.isExhausted;
+    ) {
       const next = element.id === ID.cluster ? element.body : element.end
       if (next > to) return
       this.#count += 1
@@ -141,18 +210,26 @@ function readElement(bytes: Bytes, start: number): Element | undefined {
   if (body > bytes.length) return undefined
   const mask = 0xff >> width
   const first = bytes[sizeAt]! & mask
-  const isUnknown = first === mask && bytes.subarray(sizeAt + 1, body).every((byte) => byte === 0xff)
-  return { id: readNumber(bytes, start, sizeAt), start, body, end: isUnknown ? Infinity : body + readNumber(bytes, sizeAt + 1, body, first) }
+  const isUnknown =
+    first === mask && bytes.subarray(sizeAt + 1, body).every((byte) => byte === 0xff)
+  return {
+    id: readNumber(bytes, start, sizeAt),
+    start,
+    body,
+    end: isUnknown ? Infinity : body + readNumber(bytes, sizeAt + 1, body, first),
+  }
 }
 
 function readNumber(bytes: Bytes, from: number, to: number, high = 0): number {
   let value = high
-  for (let at = from; at < Math.min(to, from + NUMBER_BYTES_MAX); at += 1) value = value * 256 + bytes[at]!
+  for (let at = from; at < Math.min(to, from + NUMBER_BYTES_MAX); at += 1)
+    value = value * 256 + bytes[at]!
   return value
 }
 
 const lengthOf = (parts: Bytes[]) => parts.reduce((sum, { length }) => sum + length, 0)
-const bigEndian = (value: number, width: number): Bytes => new Uint8Array(width).map((_, at) => Math.floor(value / 256 ** (width - 1 - at)) % 256)
+const bigEndian = (value: number, width: number): Bytes =>
+  new Uint8Array(width).map((_, at) => Math.floor(value / 256 ** (width - 1 - at)) % 256)
 const encodeNumber = (id: number, value: number) => encode(id, [bigEndian(value, 6)])
 
 function concat(parts: Bytes[]): Bytes {
@@ -166,5 +243,12 @@ function concat(parts: Bytes[]): Bytes {
 }
 
 function encode(id: number, body: Bytes[]): Bytes[] {
-  return [concat([bigEndian(id, 4 - (Math.clz32(id) >> 3)), Uint8Array.of(1), bigEndian(lengthOf(body), 7)]), ...body]
+  return [
+    concat([
+      bigEndian(id, 4 - (Math.clz32(id) >> 3)),
+      Uint8Array.of(1),
+      bigEndian(lengthOf(body), 7),
+    ]),
+    ...body,
+  ]
 }

@@ -12,7 +12,10 @@ import type { FuzzJob, FuzzTarget } from './runner.js'
 const WATCHDOG_INTERVAL_MS = 25
 
 /** `deadline[0]` is the process's CPU time, in milliseconds, by which the current input must be done; 0 between inputs. */
-interface WorkerData { job: FuzzJob; deadline: Uint32Array }
+interface WorkerData {
+  job: FuzzJob
+  deadline: Uint32Array
+}
 
 function cpuTimeMs(): number {
   const { user, system } = process.cpuUsage()
@@ -28,19 +31,28 @@ function supervise(job: FuzzJob): void {
   const deadline = new Uint32Array(new SharedArrayBuffer(4))
   // A worker's default stack is four times that of a page or a main thread.
   const resourceLimits = { maxOldGenerationSizeMb: job.heapMiB, stackSizeMb: 1 }
-  const worker = new Worker(new URL(import.meta.url), { workerData: { job, deadline } satisfies WorkerData, resourceLimits })
+  const worker = new Worker(new URL(import.meta.url), {
+    workerData: { job, deadline } satisfies WorkerData,
+    resourceLimits,
+  })
   worker.on('error', (error) => fail(inspect(error, { maxStringLength: 200 }).slice(0, 3_000)))
-  worker.on('exit', (code) => (code === 0 ? process.exit() : fail('it waits for a promise that nothing will settle')))
+  worker.on('exit', (code) =>
+    code === 0 ? process.exit() : fail('it waits for a promise that nothing will settle'),
+  )
   const parent = process.ppid
   setInterval(() => {
-    if (cpuTimeMs() > (Atomics.load(deadline, 0) || Infinity)) fail(`one input took more than ${job.cpuMs} ms of CPU time`)
-    if (process.memoryUsage.rss() > 3 * job.heapMiB * 2 ** 20) fail(`the process took more than ${3 * job.heapMiB} MiB of memory`)
+    if (cpuTimeMs() > (Atomics.load(deadline, 0) || Infinity))
+      fail(`one input took more than ${job.cpuMs} ms of CPU time`)
+    if (process.memoryUsage.rss() > 3 * job.heapMiB * 2 ** 20)
+      fail(`the process took more than ${3 * job.heapMiB} MiB of memory`)
     if (process.ppid !== parent) fail('the test has ended')
   }, WATCHDOG_INTERVAL_MS)
 }
 
 async function runInputs({ job, deadline }: WorkerData): Promise<void> {
-  const module = await import(/* @vite-ignore */ pathToFileURL(join(job.directory, 'target.mjs')).href)
+  const module = await import(
+    /* @vite-ignore */ pathToFileURL(join(job.directory, 'target.mjs')).href
+  )
   const target = module[job.name] as FuzzTarget<unknown>
   for (let seed = job.seed; seed < job.seed + job.runs; seed++) {
     const input = await target.generate(new Random(seed))

@@ -20,23 +20,53 @@ import { Store } from '../store.js'
 import { limitGraphemes } from '../text.js'
 import { parseQuery } from '../tokenizer.js'
 import { decodeBody } from '../wire.js'
-import { ASSET_URI, CONVERSATIONS, hostileJson, hostileMessage, hostileText, ME, PEERS } from './generators.js'
+import {
+  ASSET_URI,
+  CONVERSATIONS,
+  hostileJson,
+  hostileMessage,
+  hostileText,
+  ME,
+  PEERS,
+} from './generators.js'
 import type { Random } from './random.js'
 import type { FuzzTarget } from './runner.js'
 
 const conversation = CONVERSATIONS[0]!
 
 /** Checks what an application relies on when it shows a message. */
-export function assertBounded({ seq, replyTo, at, text, sender, uris, attachments = [], reactions }: Message): void {
+export function assertBounded({
+  seq,
+  replyTo,
+  at,
+  text,
+  sender,
+  uris,
+  attachments = [],
+  reactions,
+}: Message): void {
   assert.ok([seq, replyTo].every(Number.isSafeInteger), 'numbers are exact')
   assert.ok(!Number.isNaN(new Date(at).getTime()), 'the time is valid')
   assert.ok(uris.length <= 32 && attachments.length <= 32, 'there are few attachments')
-  const labels = [sender, ...uris, ...attachments.map(({ name }) => name), ...reactions.map((reaction) => reaction.text)]
-  assert.ok(labels.every(({ length }) => length <= 1_024), 'names are short')
-  assert.ok(text.length <= 65_536 && !/[\u0301\u0316\u0e33\u{1f3fd}]{33}/u.test(text), 'the text is bounded')
+  const labels = [
+    sender,
+    ...uris,
+    ...attachments.map(({ name }) => name),
+    ...reactions.map((reaction) => reaction.text),
+  ]
+  assert.ok(
+    labels.every(({ length }) => length <= 1_024),
+    'names are short',
+  )
+  assert.ok(
+    text.length <= 65_536 && !/[\u0301\u0316\u0e33\u{1f3fd}]{33}/u.test(text),
+    'the text is bounded',
+  )
 }
 
-function maybeMutated(random: Random, bytes: Uint8Array): Uint8Array { return random.oneIn(5) ? random.mutate(bytes) : bytes }
+function maybeMutated(random: Random, bytes: Uint8Array): Uint8Array {
+  return random.oneIn(5) ? random.mutate(bytes) : bytes
+}
 
 /** The callers of the decoders treat an error as an unreadable message or a damaged entry. */
 function unlessMalformed<T>(decode: () => T): T | undefined {
@@ -53,29 +83,53 @@ async function storeBodies(bodies: Uint8Array[]): Promise<void> {
   await store.signIn({ user: ME, device: '1', access: '', refresh: '', renewAt: 0 })
   for (const [at, body] of bodies.entries()) {
     const plaintext = { conversation, seq: at + 1, sender: 'mallory', messageId: 'mallory', body }
-    const message: Message = { ...plaintext, ...decodeBody(body), peer: PEERS[0]!, at: 1, edits: 0, deleted: false, reactions: [], encryption: 'opened' }
+    const message: Message = {
+      ...plaintext,
+      ...decodeBody(body),
+      peer: PEERS[0]!,
+      at: 1,
+      edits: 0,
+      deleted: false,
+      reactions: [],
+      encryption: 'opened',
+    }
     assertBounded(message)
     await store.record([{ type: 'messages', messages: [message] }], ME, '1')
     encodeEntry(plaintext)
   }
-  const stored = shareUnchanged(await store.latestMessages(conversation, 50), await store.latestMessages(conversation, 50))
+  const stored = shareUnchanged(
+    await store.latestMessages(conversation, 50),
+    await store.latestMessages(conversation, 50),
+  )
   stored.forEach(assertBounded)
   await serialize(stored)
 }
 
 export const decryptedBodies: FuzzTarget<Uint8Array[]> = {
-  generate: (random) => Array.from({ length: 3 }, () => maybeMutated(random, hostileMessage(random, pb.MessageBodySchema))),
+  generate: (random) =>
+    Array.from({ length: 3 }, () =>
+      maybeMutated(random, hostileMessage(random, pb.MessageBodySchema)),
+    ),
   // Twice the cluster's limit for a ciphertext.
-  run: (bodies) => storeBodies(bodies.filter((body) => body.length <= 128 << 10 && unlessMalformed(() => decodeBody(body)))),
+  run: (bodies) =>
+    storeBodies(
+      bodies.filter((body) => body.length <= 128 << 10 && unlessMalformed(() => decodeBody(body))),
+    ),
 }
 
 export const backupEntries: FuzzTarget<{ id: string; bytes: Uint8Array }> = {
   generate(random) {
     const isContact = random.oneIn(3)
     const id = isContact ? contactEntryId('mallory') : messageEntryId({ conversation, seq: 1 })
-    const bytes = hostileMessage(random, isContact ? pb.BackedUpContactSchema : pb.BackedUpMessageSchema)
+    const bytes = hostileMessage(
+      random,
+      isContact ? pb.BackedUpContactSchema : pb.BackedUpMessageSchema,
+    )
     // Only the user's own devices can make an entry that decrypts, and they keep to this size.
-    return { id: random.oneIn(10) ? id + hostileText(random) : id, bytes: maybeMutated(random, bytes).subarray(0, 256 << 10) }
+    return {
+      id: random.oneIn(10) ? id + hostileText(random) : id,
+      bytes: maybeMutated(random, bytes).subarray(0, 256 << 10),
+    }
   },
   async run({ id, bytes }) {
     const entry = unlessMalformed(() => decodeEntry(id, bytes))
@@ -88,7 +142,8 @@ export const texts: FuzzTarget<string> = {
   run(received) {
     const text = limitGraphemes(received)
     assert.ok(limitGraphemes(text) === text, 'a second pass changes nothing')
-    for (const { segment } of new Intl.Segmenter().segment(text.slice(0, 500))) assert.ok([...segment].length <= 32, 'the runtime finds no long cluster')
+    for (const { segment } of new Intl.Segmenter().segment(text.slice(0, 500)))
+      assert.ok([...segment].length <= 32, 'the runtime finds no long cluster')
     parseQuery('a "a" 漢')!(text)
     parseQuery('"a"')!(text)
     for (const { index } of text.matchAll(/@/g)) mentionAt(text, index, ['a', '@', '.'.repeat(255)])
@@ -97,20 +152,32 @@ export const texts: FuzzTarget<string> = {
 }
 
 export const pushes: FuzzTarget<string> = {
-  generate: (random) => hostileJson(random, { conversationId: conversation, sequence: 1, unread: 1 }, 4),
+  generate: (random) =>
+    hostileJson(random, { conversationId: conversation, sequence: 1, unread: 1 }, 4),
   run(text) {
     const push = parsePush({ json: () => JSON.parse(text) })
-    assert.ok(!push || (push.conversationId === conversation && [push.seq, push.unread].every(Number.isSafeInteger)))
+    assert.ok(
+      !push ||
+        (push.conversationId === conversation &&
+          [push.seq, push.unread].every(Number.isSafeInteger)),
+    )
   },
 }
 
 export const streams: FuzzTarget<{ frameBytes: number; chunkBytes: number }> = {
-  generate: (random) => ({ frameBytes: random.pick([0, 1, 1_000, 1 << 20]), chunkBytes: random.pick([3, 5, 1_200, 1 << 21]) }),
+  generate: (random) => ({
+    frameBytes: random.pick([0, 1, 1_000, 1 << 20]),
+    chunkBytes: random.pick([3, 5, 1_200, 1 << 21]),
+  }),
   run({ frameBytes, chunkBytes }) {
-    const stream = Buffer.concat([frameBytes, 1].map((length) => withLengthPrefix(new Uint8Array(length))))
+    const stream = Buffer.concat(
+      [frameBytes, 1].map((length) => withLengthPrefix(new Uint8Array(length))),
+    )
     const splitter = new FrameSplitter()
     const lengths = []
-    for (let at = 0; at < stream.length; at += chunkBytes) for (const { length } of splitter.push(stream.subarray(at, at + chunkBytes))) lengths.push(length)
+    for (let at = 0; at < stream.length; at += chunkBytes)
+      for (const { length } of splitter.push(stream.subarray(at, at + chunkBytes)))
+        lengths.push(length)
     assert.deepEqual(lengths, [frameBytes, 1])
   },
 }
@@ -118,9 +185,21 @@ export const streams: FuzzTarget<{ frameBytes: number; chunkBytes: number }> = {
 /** A live recording with one audio track. */
 const WEBM_HEAD = '1a45dfa380' + '18538067ff' + '1654ae6b88ae86d78102838102' + '1f43b675ffe78100'
 /** A cluster with a block, an empty cluster, a block, a block group, padding, and segment information. */
-const WEBM_ELEMENTS = ['1f43b675ffa38482000000', '1f43b675ff', 'a38482000000', 'a086a18482000000', 'ec80', '1549a96682ec80']
+const WEBM_ELEMENTS = [
+  '1f43b675ffa38482000000',
+  '1f43b675ff',
+  'a38482000000',
+  'a086a18482000000',
+  'ec80',
+  '1549a96682ec80',
+]
 
-export const files: FuzzTarget<{ head: Uint8Array; element: Uint8Array; bytes: number; uri: string }> = {
+export const files: FuzzTarget<{
+  head: Uint8Array
+  element: Uint8Array
+  bytes: number
+  uri: string
+}> = {
   generate: (random) => ({
     head: maybeMutated(random, Buffer.from(WEBM_HEAD, 'hex')),
     element: maybeMutated(random, Buffer.from(random.pick(WEBM_ELEMENTS), 'hex')),
@@ -128,7 +207,10 @@ export const files: FuzzTarget<{ head: Uint8Array; element: Uint8Array; bytes: n
     uri: `${ASSET_URI}#key=${random.pick(['ab'.repeat(32), 'ab', hostileText(random)])}`,
   }),
   async run({ head, element, bytes, uri }) {
-    const file = new Blob([Buffer.from(head), Buffer.alloc(bytes, element.length > 0 ? element : 0)])
+    const file = new Blob([
+      Buffer.from(head),
+      Buffer.alloc(bytes, element.length > 0 ? element : 0),
+    ])
     await sniffType(await completeWebm(file))
     await assert.rejects(decryptSegment(file.slice(0, 100), fileKey(uri), 0, true), SynodError)
   },

@@ -12,6 +12,10 @@ test.for([
   { module: 'content', name: 'pushes', runs: 100 },
   { module: 'content', name: 'streams', runs: 20 },
   { module: 'content', name: 'files', runs: 40 },
-])('$name: no input throws or exceeds the limits', { timeout: 0 }, ({ module, name, ...options }) => {
-  return fuzz(new URL(`${module}.fuzz.ts`, import.meta.url), name, options)
-})
+])(
+  '$name: no input throws or exceeds the limits',
+  { timeout: 0 },
+  ({ module, name, ...options }) => {
+    return fuzz(new URL(`${module}.fuzz.ts`, import.meta.url), name, options)
+  },
+)

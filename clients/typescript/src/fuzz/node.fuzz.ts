@@ -9,28 +9,75 @@ import { deriveConversationId, direct, fromHex } from '../ids.js'
 import { memoryStorage } from '../storage/memory.js'
 import { Store } from '../store.js'
 import { assertBounded } from './content.fuzz.js'
-import { ASSET_URI, CONVERSATIONS, hostileField, hostileJson, hostileMessage, ME, PEERS } from './generators.js'
+import {
+  ASSET_URI,
+  CONVERSATIONS,
+  hostileField,
+  hostileJson,
+  hostileMessage,
+  ME,
+  PEERS,
+} from './generators.js'
 import type { FuzzTarget } from './runner.js'
 
 const TIME = '2026-01-02T03:04:05.678Z'
 const MESSAGE = {
-  conversationId: CONVERSATIONS[1], sequence: 1, senderId: 'mallory', groupId: 'spam', messageId: 'a', serverTimestamp: TIME, messageText: 'a',
-  attachmentURI: [ASSET_URI], attachments: [{ uri: ASSET_URI, name: 'a', type: 'a', size: 1 }], replyTo: 'a-1', threadId: 'a-1', replyCount: 1,
-  custom: {}, mentions: [ME], reactions: [{ userId: ME, reaction: 'a' }], deleted: false,
+  conversationId: CONVERSATIONS[1],
+  sequence: 1,
+  senderId: 'mallory',
+  groupId: 'spam',
+  messageId: 'a',
+  serverTimestamp: TIME,
+  messageText: 'a',
+  attachmentURI: [ASSET_URI],
+  attachments: [{ uri: ASSET_URI, name: 'a', type: 'a', size: 1 }],
+  replyTo: 'a-1',
+  threadId: 'a-1',
+  replyCount: 1,
+  custom: {},
+  mentions: [ME],
+  reactions: [{ userId: ME, reaction: 'a' }],
+  deleted: false,
 }
 const CONVERSATION = {
-  conversationId: CONVERSATIONS[1], groupId: 'spam', name: 'a', memberCount: 1, custom: {}, retention: { seconds: 1 }, lastSequence: 1, lastChange: 1,
-  lastActivity: TIME, lastMessage: MESSAGE, unread: 1, unreadCapped: false, read: 1, expiredUpTo: 1, unreadable: [{ first: 1, last: 1 }],
+  conversationId: CONVERSATIONS[1],
+  groupId: 'spam',
+  name: 'a',
+  memberCount: 1,
+  custom: {},
+  retention: { seconds: 1 },
+  lastSequence: 1,
+  lastChange: 1,
+  lastActivity: TIME,
+  lastMessage: MESSAGE,
+  unread: 1,
+  unreadCapped: false,
+  read: 1,
+  expiredUpTo: 1,
+  unreadable: [{ first: 1, last: 1 }],
 }
 /** The fields of all responses that the client reads, so that one body serves for any request. */
 const RESPONSE = {
-  messages: [{ payload: [MESSAGE] }], next_after_id: null, unavailable: [], blocks: [{ userId: 'a' }], members: [{ userId: ME, role: 'member' }],
-  userId: 'mallory', displayName: 'a', name: 'a', role: 'member', memberCount: 1, keyPackages: [], code: 'unavailable', detail: 'a', retry_after_ms: 1,
+  messages: [{ payload: [MESSAGE] }],
+  next_after_id: null,
+  unavailable: [],
+  blocks: [{ userId: 'a' }],
+  members: [{ userId: ME, role: 'member' }],
+  userId: 'mallory',
+  displayName: 'a',
+  name: 'a',
+  role: 'member',
+  memberCount: 1,
+  keyPackages: [],
+  code: 'unavailable',
+  detail: 'a',
+  retry_after_ms: 1,
 }
 const { deliver, changes, channelHeads, historyPage, sent } = pb.ServerFrameSchema.field
 
 const nextTurn = () => new Promise((resolve) => setImmediate(resolve))
-const encodeFrame = (frame: MessageInitShape<typeof pb.ServerFrameSchema>['frame']) => toBinary(pb.ServerFrameSchema, create(pb.ServerFrameSchema, { frame }))
+const encodeFrame = (frame: MessageInitShape<typeof pb.ServerFrameSchema>['frame']) =>
+  toBinary(pb.ServerFrameSchema, create(pb.ServerFrameSchema, { frame }))
 
 interface Script {
   frames: (Uint8Array | string)[]
@@ -50,9 +97,13 @@ function installNode({ pages, acknowledgements, responses }: Script) {
     onmessage?: (event: { data: unknown }) => void
     onclose?: (event: { code: number }) => void
 
-    constructor() { setImmediate(() => this.onopen?.()) }
+    constructor() {
+      setImmediate(() => this.onopen?.())
+    }
 
-    receive(frame: Uint8Array | string): void { this.onmessage?.({ data: typeof frame === 'string' ? frame : new Uint8Array(frame).buffer }) }
+    receive(frame: Uint8Array | string): void {
+      this.onmessage?.({ data: typeof frame === 'string' ? frame : new Uint8Array(frame).buffer })
+    }
 
     send(bytes: Uint8Array): void {
       const { frame } = fromBinary(pb.ClientFrameSchema, bytes)
@@ -62,7 +113,10 @@ function installNode({ pages, acknowledgements, responses }: Script) {
       } else if (frame.case === 'readHistory' || frame.case === 'send') {
         const answer = (frame.case === 'send' ? acknowledgements : pages).pop()
         // Protobuf merges the two, which sets the tag.
-        const tag = encodeFrame({ case: frame.case === 'send' ? 'sent' : 'historyPage', value: { tag: frame.value.tag } })
+        const tag = encodeFrame({
+          case: frame.case === 'send' ? 'sent' : 'historyPage',
+          value: { tag: frame.value.tag },
+        })
         if (answer) this.receive(Buffer.concat([answer, tag]))
       }
     }
@@ -91,12 +145,20 @@ function installNode({ pages, acknowledgements, responses }: Script) {
 export const hostileNode: FuzzTarget<Script> = {
   generate(random) {
     const frame = () => {
-      const bytes = random.oneIn(2) ? hostileField(random, random.pick([deliver, deliver, changes, channelHeads])) : hostileMessage(random, pb.ServerFrameSchema)
+      const bytes = random.oneIn(2)
+        ? hostileField(random, random.pick([deliver, deliver, changes, channelHeads]))
+        : hostileMessage(random, pb.ServerFrameSchema)
       return random.oneIn(10) ? random.pick([random.mutate(bytes), '4000000000']) : bytes
     }
     const response = () => {
-      const conversations = random.oneIn(4) ? [] : [{ ...CONVERSATION, kind: random.pick(['group', 'channel']) }]
-      const body = hostileJson(random, { ...RESPONSE, conversations, next_after: random.oneIn(4) ? 'a' : null }, 40)
+      const conversations = random.oneIn(4)
+        ? []
+        : [{ ...CONVERSATION, kind: random.pick(['group', 'channel']) }]
+      const body = hostileJson(
+        random,
+        { ...RESPONSE, conversations, next_after: random.oneIn(4) ? 'a' : null },
+        40,
+      )
       return { status: random.oneIn(8) ? 503 : 200, body }
     }
     return {
@@ -110,26 +172,52 @@ export const hostileNode: FuzzTarget<Script> = {
   async run(script) {
     const send = installNode(script)
     const storage = memoryStorage()
-    await new Store(storage).signIn({ user: ME, device: '0000000000000001', access: 'a', refresh: 'r', renewAt: Infinity })
+    await new Store(storage).signIn({
+      user: ME,
+      device: '0000000000000001',
+      access: 'a',
+      refresh: 'r',
+      renewAt: Infinity,
+    })
     const client = await createClient({ url: 'https://node.test', storage })
     client.on('error', (error) => void Promise.reject(error))
     client.conversations.subscribe(({ conversations }) => {
       for (const { lastMessage } of conversations) if (lastMessage) assertBounded(lastMessage)
     })
     for (const peer of PEERS) {
-      client.timeline(peer, { start: 'unread' }).subscribe(({ messages }) => messages.forEach(assertBounded))
+      client
+        .timeline(peer, { start: 'unread' })
+        .subscribe(({ messages }) => messages.forEach(assertBounded))
       client.thread(peer, 1).subscribe(({ replies }) => replies.forEach(assertBounded))
       await client.enqueue(peer, 'a')
     }
     for (const frame of script.frames) await send(client, frame)
-    const calls = [client.search('a'), client.listThread({ conversation: CONVERSATIONS[1]!, seq: 1 }), client.blockedUsers(), client.getUser('mallory')]
-    await Promise.all(calls.map((call) => call.catch((error: unknown) => assert.ok(error instanceof SynodError, error as Error))))
+    const calls = [
+      client.search('a'),
+      client.listThread({ conversation: CONVERSATIONS[1]!, seq: 1 }),
+      client.blockedUsers(),
+      client.getUser('mallory'),
+    ]
+    await Promise.all(
+      calls.map((call) =>
+        call.catch((error: unknown) => assert.ok(error instanceof SynodError, error as Error)),
+      ),
+    )
 
     // Another conversation goes on. Like a node, this delivers again until the message has arrived.
     let hasArrived = false
-    client.on('message', ({ message }) => { hasArrived ||= message.sender === 'bob' })
-    const message = { conversation: fromHex(deriveConversationId(ME, direct('bob'))), seq: 1n, sender: 'bob', receiver: ME, body: { text: 'hello' } }
-    while (!hasArrived) await send(client, encodeFrame({ case: 'deliver', value: { messages: [message] } }))
+    client.on('message', ({ message }) => {
+      hasArrived ||= message.sender === 'bob'
+    })
+    const message = {
+      conversation: fromHex(deriveConversationId(ME, direct('bob'))),
+      seq: 1n,
+      sender: 'bob',
+      receiver: ME,
+      body: { text: 'hello' },
+    }
+    while (!hasArrived)
+      await send(client, encodeFrame({ case: 'deliver', value: { messages: [message] } }))
     await client.close()
   },
 }

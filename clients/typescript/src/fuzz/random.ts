@@ -7,7 +7,9 @@ const BOUNDARY_BYTES = [0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0xbf, 0xc0, 0xff]
 export class Random {
   #state: number
 
-  constructor(seed: number) { this.#state = seed }
+  constructor(seed: number) {
+    this.#state = seed
+  }
 
   /** Returns an integer from 0 to `limit - 1`. */
   below(limit: number): number {
@@ -17,11 +19,17 @@ export class Random {
     return Math.floor((((bits ^ (bits >>> 16)) >>> 0) / 2 ** 32) * limit)
   }
 
-  oneIn(count: number): boolean { return this.below(count) === 0 }
+  oneIn(count: number): boolean {
+    return this.below(count) === 0
+  }
 
-  pick<T>(choices: readonly T[]): T { return choices[this.below(choices.length)]! }
+  pick<T>(choices: readonly T[]): T {
+    return choices[this.below(choices.length)]!
+  }
 
-  bytes(length: number): Uint8Array<ArrayBuffer> { return Uint8Array.from({ length }, () => this.below(256)) }
+  bytes(length: number): Uint8Array<ArrayBuffer> {
+    return Uint8Array.from({ length }, () => this.below(256))
+  }
 
   /** Returns a copy with one to four edits. Each replaces a byte, or inserts, removes or repeats a few. */
   mutate(original: Uint8Array): Uint8Array<ArrayBuffer> {
@@ -29,7 +37,8 @@ export class Random {
     for (let edits = 1 + this.below(4); edits > 0; edits--) {
       const at = this.below(bytes.length)
       const length = 1 + this.below(32)
-      const splice = (removed: number, added: Uint8Array[]) => Buffer.concat([bytes.subarray(0, at), ...added, bytes.subarray(at + removed)])
+      const splice = (removed: number, added: Uint8Array[]) =>
+        Buffer.concat([bytes.subarray(0, at), ...added, bytes.subarray(at + removed)])
       bytes = this.pick([
         () => splice(1, [Uint8Array.of(this.pick(BOUNDARY_BYTES))]),
         () => splice(1, [Uint8Array.of((bytes[at] ?? 0) ^ (1 << this.below(8)))]),

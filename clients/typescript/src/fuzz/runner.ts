@@ -29,7 +29,11 @@ export interface FuzzOptions {
 }
 
 /** The argument of the child process. Input `n`, counted from 0, is generated from `seed + n`. */
-export interface FuzzJob extends Required<FuzzOptions> { name: string; seed: number; directory: string }
+export interface FuzzJob extends Required<FuzzOptions> {
+  name: string
+  seed: number
+  directory: string
+}
 
 const pathOf = (relative: string) => fileURLToPath(new URL(relative, import.meta.url))
 
@@ -37,14 +41,30 @@ const pathOf = (relative: string) => fileURLToPath(new URL(relative, import.meta
  * Fuzzes the `FuzzTarget` that `module` exports as `name`. Rejects with the seed and the input if the
  * target throws, leaves a rejection unhandled, waits for nothing, or exceeds a limit.
  */
-export async function fuzz(module: URL, name: string, { runs, cpuMs = 3_000, heapMiB = 256 }: FuzzOptions): Promise<void> {
+export async function fuzz(
+  module: URL,
+  name: string,
+  { runs, cpuMs = 3_000, heapMiB = 256 }: FuzzOptions,
+): Promise<void> {
   const directory = await mkdtemp(join(tmpdir(), 'synod-fuzz-'))
   const seed = Number(process.env.SYNOD_FUZZ_SEED ?? 1)
-  const job: FuzzJob = { name, seed, directory, cpuMs, heapMiB, runs: runs * Number(process.env.SYNOD_FUZZ_SCALE ?? 1) }
+  const job: FuzzJob = {
+    name,
+    seed,
+    directory,
+    cpuMs,
+    heapMiB,
+    runs: runs * Number(process.env.SYNOD_FUZZ_SCALE ?? 1),
+  }
   try {
     await bundle(module, directory)
-    await promisify(execFile)(process.execPath, [join(directory, 'child.mjs'), JSON.stringify(job)]).catch(async (error: { stderr: string }) => {
-      throw new Error(`fuzz target ${name} failed: ${error.stderr.slice(-4_000)}\n${await describeLastInput(directory)}`)
+    await promisify(execFile)(process.execPath, [
+      join(directory, 'child.mjs'),
+      JSON.stringify(job),
+    ]).catch(async (error: { stderr: string }) => {
+      throw new Error(
+        `fuzz target ${name} failed: ${error.stderr.slice(-4_000)}\n${await describeLastInput(directory)}`,
+      )
     })
   } finally {
     await rm(directory, { recursive: true })
@@ -53,13 +73,21 @@ export async function fuzz(module: URL, name: string, { runs, cpuMs = 3_000, hea
 
 /** Uses the package's plugins, so that the code under test is the code that ships. */
 async function bundle(module: URL, outDir: string): Promise<void> {
-  const loaded = await loadConfigFromFile({ command: 'build', mode: 'production' }, pathOf('../../vite.config.ts'))
+  const loaded = await loadConfigFromFile(
+    { command: 'build', mode: 'production' },
+    pathOf('../../vite.config.ts'),
+  )
   await build({
-    configFile: false, logLevel: 'error', publicDir: false, plugins: loaded?.config.plugins,
+    configFile: false,
+    logLevel: 'error',
+    publicDir: false,
+    plugins: loaded?.config.plugins,
     resolve: { alias: { '#network': pathOf('../network-browser.ts') } },
     ssr: { noExternal: true },
     build: {
-      ssr: true, outDir, emptyOutDir: false,
+      ssr: true,
+      outDir,
+      emptyOutDir: false,
       rolldownOptions: {
         input: { child: pathOf('child.ts'), target: fileURLToPath(module) },
         output: { entryFileNames: '[name].mjs', chunkFileNames: '[name]-[hash].mjs' },
@@ -72,6 +100,12 @@ async function describeLastInput(directory: string): Promise<string> {
   const saved = await readFile(join(directory, 'input')).catch(() => undefined)
   if (!saved) return 'No input was generated.'
   const { seed, input } = deserialize(saved) as { seed: number; input: unknown }
-  const shown = inspect(input, { depth: 8, maxArrayLength: 1_000, maxStringLength: 200, breakLength: Infinity, compact: true })
+  const shown = inspect(input, {
+    depth: 8,
+    maxArrayLength: 1_000,
+    maxStringLength: 200,
+    breakLength: Infinity,
+    compact: true,
+  })
   return `Repeat it with SYNOD_FUZZ_SEED=${seed}. The input was ${shown.slice(0, 8_000)}`
 }

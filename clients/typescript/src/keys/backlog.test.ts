@@ -23,12 +23,17 @@ async function prepareBacklog(meanwhile = async (_: Client) => {}) {
   let decrypted = 0
   let client: Client
   vi.spyOn(performance, 'now').mockImplementation(() => now() + TURN_MS * decrypted)
-  vi.spyOn(MlsGroupState.prototype, 'decrypt').mockImplementation(async function (this: MlsGroupState, ...args) {
+  vi.spyOn(MlsGroupState.prototype, 'decrypt').mockImplementation(async function (
+    this: MlsGroupState,
+    ...args
+  ) {
     decrypted += 1
     if (decrypted === 2) await meanwhile(client)
     return decrypt.apply(this, args)
   })
-  onTestFinished(() => { vi.restoreAllMocks() })
+  onTestFinished(() => {
+    vi.restoreAllMocks()
+  })
   const connect = vi.mocked(connection.connect).mockClear()
   /** Resolves with the texts of the message events, up to the end of the backlog. */
   const receive = async () => {
@@ -44,7 +49,9 @@ async function prepareBacklog(meanwhile = async (_: Client) => {}) {
 test('a late frame of a replaced connection does not overtake the backlog', async () => {
   const dispatch = vi.spyOn(Engine.prototype, 'dispatch')
   let finishDial: () => void
-  const dial = new Promise<void>((resolve) => { finishDial = resolve })
+  const dial = new Promise<void>((resolve) => {
+    finishDial = resolve
+  })
   const { connect, receive } = await prepareBacklog(async () => {
     dispatch.mockClear()
     finishDial()

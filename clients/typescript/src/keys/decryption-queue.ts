@@ -19,7 +19,11 @@ const FRAME_OVERHEAD_BYTES = 1024
 type Decrypt = (frame: ServerFrame) => Promise<ServerFrame>
 
 /** A frame with one message or change. `sender` is empty for a notice of the node. */
-interface WaitingFrame { sender: string; frame: ServerFrame; bytes: number }
+interface WaitingFrame {
+  sender: string
+  frame: ServerFrame
+  bytes: number
+}
 
 export class DecryptionQueue {
   /** No list is empty. */
@@ -32,15 +36,27 @@ export class DecryptionQueue {
   readonly #spent = new Map<string, number>()
 
   /** `onDelayed` gets the first message of a conversation that has to wait. */
-  constructor(private readonly onDelayed: (message: Message) => void, private readonly now = monotonicNow) {}
+  constructor(
+    private readonly onDelayed: (message: Message) => void,
+    private readonly now = monotonicNow,
+  ) {}
 
-  get isEmpty(): boolean { return this.#waiting.size === 0 }
-  has(conversation: ConversationId): boolean { return this.#waiting.has(conversation) || this.#overflowed.has(conversation) }
-  beginBatch(): void { if (this.isEmpty) this.#spent.clear() }
+  get isEmpty(): boolean {
+    return this.#waiting.size === 0
+  }
+  has(conversation: ConversationId): boolean {
+    return this.#waiting.has(conversation) || this.#overflowed.has(conversation)
+  }
+  beginBatch(): void {
+    if (this.isEmpty) this.#spent.clear()
+  }
 
   /** Whether dropped frames are next in line. Only a new connection delivers them again. */
   get needsRedelivery(): boolean {
-    return [...this.#overflowed].some(([conversation, sender]) => !this.#waiting.has(conversation) && !this.#bytesBySender.has(sender))
+    return [...this.#overflowed].some(
+      ([conversation, sender]) =>
+        !this.#waiting.has(conversation) && !this.#bytesBySender.has(sender),
+    )
   }
 
   /** Forgets the frames of a connection. No later frame of that connection may be admitted. */
@@ -54,17 +70,24 @@ export class DecryptionQueue {
   /** Decrypts the part of an incoming frame that need not wait, and queues the rest. */
   async admit(frame: ServerFrame, decrypt: Decrypt): Promise<ServerFrame> {
     switch (frame.type) {
-      case 'deliver': return { ...frame, messages: await this.#admitMessages(frame.messages, decrypt) }
+      case 'deliver':
+        return { ...frame, messages: await this.#admitMessages(frame.messages, decrypt) }
       case 'changes':
         for (const change of frame.changes) {
-          if (this.has(change.conversation)) this.#append(change.conversation, change.by, { ...frame, changes: [change] })
+          if (this.has(change.conversation))
+            this.#append(change.conversation, change.by, { ...frame, changes: [change] })
         }
-        return decrypt({ ...frame, changes: frame.changes.filter((change) => !this.has(change.conversation)) })
-      case 'left': case 'status':
+        return decrypt({
+          ...frame,
+          changes: frame.changes.filter((change) => !this.has(change.conversation)),
+        })
+      case 'left':
+      case 'status':
         if (!this.has(frame.conversation)) return decrypt(frame)
         this.#append(frame.conversation, '', frame)
         return { type: 'other' }
-      default: return decrypt(frame)
+      default:
+        return decrypt(frame)
     }
   }
 
@@ -74,10 +97,17 @@ export class DecryptionQueue {
       const { conversation, sender, sealed } = message
       if (this.has(conversation) || (sealed && this.#spentOn(sender) >= TURN_MS)) {
         if (!this.has(conversation)) this.onDelayed(message)
-        this.#append(conversation, sender, { type: 'deliver', messages: [sealed ? { ...message, sealed: copyPayload(sealed) } : message] })
+        this.#append(conversation, sender, {
+          type: 'deliver',
+          messages: [sealed ? { ...message, sealed: copyPayload(sealed) } : message],
+        })
         continue
       }
-      const decrypted = await this.#charge(sender, { type: 'deliver', messages: [message] }, decrypt)
+      const decrypted = await this.#charge(
+        sender,
+        { type: 'deliver', messages: [message] },
+        decrypt,
+      )
       if (decrypted.type === 'deliver') admitted.push(...decrypted.messages)
     }
     return admitted
@@ -85,7 +115,9 @@ export class DecryptionQueue {
 
   /** Decrypts waiting frames for one turn, beginning with the sender who has cost least. */
   async takeTurn(decrypt: Decrypt): Promise<ServerFrame[]> {
-    const queues = [...this.#waiting].sort(([, a], [, b]) => this.#spentOn(a[0]!.sender) - this.#spentOn(b[0]!.sender))
+    const queues = [...this.#waiting].sort(
+      ([, a], [, b]) => this.#spentOn(a[0]!.sender) - this.#spentOn(b[0]!.sender),
+    )
     const taken: ServerFrame[] = []
     const end = this.now() + TURN_MS
     for (const [conversation, frames] of queues) {
@@ -96,7 +128,8 @@ export class DecryptionQueue {
         const decrypted = await this.#charge(sender, frame, decrypt)
         const last = taken.at(-1)
         // One frame takes one confirmation.
-        if (last?.type === 'deliver' && decrypted.type === 'deliver') last.messages.push(...decrypted.messages)
+        if (last?.type === 'deliver' && decrypted.type === 'deliver')
+          last.messages.push(...decrypted.messages)
         else taken.push(decrypted)
         if (this.now() >= end) return taken
       }
@@ -125,7 +158,9 @@ export class DecryptionQueue {
     this.#bytes += bytes
   }
 
-  #spentOn(sender: string): number { return this.#spent.get(sender) ?? 0 }
+  #spentOn(sender: string): number {
+    return this.#spent.get(sender) ?? 0
+  }
 
   async #charge(sender: string, frame: ServerFrame, decrypt: Decrypt): Promise<ServerFrame> {
     const start = this.now()
@@ -139,7 +174,15 @@ export class DecryptionQueue {
 function copyPayload({ epoch, message, handshake }: EncryptedPayload): EncryptedPayload {
   if (!handshake) return { epoch, ...(message && { message: message.slice() }) }
   const { commit, welcome, groupInfo, change } = handshake
-  return { epoch, handshake: { commit: commit.slice(), welcome: welcome.slice(), groupInfo: groupInfo.slice(), change } }
+  return {
+    epoch,
+    handshake: {
+      commit: commit.slice(),
+      welcome: welcome.slice(),
+      groupInfo: groupInfo.slice(),
+      change,
+    },
+  }
 }
 
 /** Estimates the bytes of a value from the lengths of its keys, strings and byte arrays. */

@@ -18,14 +18,20 @@ afterEach(async () => {
 })
 
 export const eventually = <T>(read: () => T) => expect.poll(read, { timeout: 40_000, interval: 20 })
-export const peerOf = (client: Client): Peer => (node.log.peer.kind === 'group' ? node.log.peer : direct(client.userId === 'anna' ? 'ben' : 'anna'))
+export const peerOf = (client: Client): Peer =>
+  node.log.peer.kind === 'group' ? node.log.peer : direct(client.userId === 'anna' ? 'ben' : 'anna')
 export const view = (client: Client) => client.timeline(peerOf(client)).load()
 export const send = (client: Client, text: string) => client.send(peerOf(client), text)
-export const entryIds = (user = 'anna') => [...(node.backups.get(user)?.entries.keys() ?? [])].sort()
+export const entryIds = (user = 'anna') =>
+  [...(node.backups.get(user)?.entries.keys() ?? [])].sort()
 
 export async function texts(client: Client): Promise<string[]> {
-  const messages = (await view(client)).messages.filter(({ encryption }) => encryption !== 'keys' && encryption !== 'beginning')
-  return messages.map(({ text, deleted, encryption }) => text || (deleted ? '(deleted)' : `(${encryption})`))
+  const messages = (await view(client)).messages.filter(
+    ({ encryption }) => encryption !== 'keys' && encryption !== 'beginning',
+  )
+  return messages.map(
+    ({ text, deleted, encryption }) => text || (deleted ? '(deleted)' : `(${encryption})`),
+  )
 }
 
 export async function open(storage = memoryStorage()): Promise<Client> {
@@ -40,11 +46,15 @@ export async function signIn(user: string, storage = memoryStorage()): Promise<C
   const [client, published] = [await open(storage), node.log.packages.size]
   await client.signIn(user, 'password')
   await eventually(() => node.log.packages.size).toBe(published + 1)
-  if (node.log.epoch > 0) await eventually(async () => (await client.verifications(peerOf(client)).load()).members).not.toEqual([])
+  if (node.log.epoch > 0)
+    await eventually(
+      async () => (await client.verifications(peerOf(client)).load()).members,
+    ).not.toEqual([])
   return client
 }
 
-export const announced = async (client: Client) => (await view(client)).messages.flatMap(({ newDevices }) => newDevices ?? [])
+export const announced = async (client: Client) =>
+  (await view(client)).messages.flatMap(({ newDevices }) => newDevices ?? [])
 
 export async function startNode(members?: string[]): Promise<void> {
   node = new FakeNode(await (members ? groupCluster(members) : directCluster()))
@@ -52,7 +62,10 @@ export async function startNode(members?: string[]): Promise<void> {
   vi.spyOn(connection, 'connect').mockImplementation(async () => node.connect())
 }
 
-export async function start(members?: string[], storage = memoryStorage()): Promise<{ anna: Client; ben: Client }> {
+export async function start(
+  members?: string[],
+  storage = memoryStorage(),
+): Promise<{ anna: Client; ben: Client }> {
   await startNode(members)
   const [anna, ben] = [await signIn('anna', storage), await signIn('ben')]
   await anna.encrypt(peerOf(anna))

@@ -4,11 +4,32 @@
 
 import { deriveConversationId, generateId, type Peer } from '../ids.js'
 import type { Problem } from '../errors.js'
-import { isHandshake, type Change, type Handshake, type Message, type OutgoingMessage, type EncryptedPayload } from '../records.js'
-import { Keys, loadMls, type KeyResponse, type KeyRequest, type StoredIdentity, type StoredGroup } from './index.js'
+import {
+  isHandshake,
+  type Change,
+  type Handshake,
+  type Message,
+  type OutgoingMessage,
+  type EncryptedPayload,
+} from '../records.js'
+import {
+  Keys,
+  loadMls,
+  type KeyResponse,
+  type KeyRequest,
+  type StoredIdentity,
+  type StoredGroup,
+} from './index.js'
 import { parseIdentity, type DeviceIdentity } from './identity.js'
 
-const problem = (code: string, expected = 0): Problem => ({ code, detail: '', retryable: false, retryAfter: 0, unknown: false, expected })
+const problem = (code: string, expected = 0): Problem => ({
+  code,
+  detail: '',
+  retryable: false,
+  retryAfter: 0,
+  unknown: false,
+  expected,
+})
 
 export class FakeCluster {
   readonly messages: Message[] = []
@@ -24,7 +45,11 @@ export class FakeCluster {
   /** Starts at the real time, because the MLS library reads the real clock. */
   now = Date.now()
 
-  constructor(readonly id: string, readonly peer: Peer, public members: string[]) {}
+  constructor(
+    readonly id: string,
+    readonly peer: Peer,
+    public members: string[],
+  ) {}
 
   remove(user: string): number {
     this.members = this.members.filter((member) => member !== user)
@@ -33,9 +58,16 @@ export class FakeCluster {
     return this.#change
   }
 
-  append(sender: string, device: string, { id, text, sealed, relation }: OutgoingMessage): number | Problem {
+  append(
+    sender: string,
+    device: string,
+    { id, text, sealed, relation }: OutgoingMessage,
+  ): number | Problem {
     const known = this.messages.find((message) => message.messageId === id)
-    if (known) return JSON.stringify(known.sealed) === JSON.stringify(sealed) ? known.seq : problem('conflict')
+    if (known)
+      return JSON.stringify(known.sealed) === JSON.stringify(sealed)
+        ? known.seq
+        : problem('conflict')
     const refusal = this.#validate(sender, sealed)
     if (refusal) return refusal
     if (sealed?.handshake) {
@@ -43,17 +75,38 @@ export class FakeCluster {
       this.#isDue = false
       this.#groupInfo = sealed.handshake.groupInfo.slice()
     }
-    const peer = this.peer.kind === 'group' ? this.peer : { kind: 'direct' as const, name: this.members.find((member) => member !== sender) ?? sender }
+    const peer =
+      this.peer.kind === 'group'
+        ? this.peer
+        : {
+            kind: 'direct' as const,
+            name: this.members.find((member) => member !== sender) ?? sender,
+          }
     this.messages.push({
-      conversation: this.id, seq: this.messages.length + 1, sender, device, peer, messageId: id, at: this.now, text: sealed ? '' : text, uris: [],
-      replyTo: 0, edits: 0, deleted: false, reactions: [], chain: '', ...(sealed ? { sealed, silent: relation !== undefined } : {}),
+      conversation: this.id,
+      seq: this.messages.length + 1,
+      sender,
+      device,
+      peer,
+      messageId: id,
+      at: this.now,
+      text: sealed ? '' : text,
+      uris: [],
+      replyTo: 0,
+      edits: 0,
+      deleted: false,
+      reactions: [],
+      chain: '',
+      ...(sealed ? { sealed, silent: relation !== undefined } : {}),
     })
     return this.messages.length
   }
 
   /** Alters the last message, a handshake, as its sender could have. */
   tamper(alter: (handshake: Handshake, previous: Handshake) => void): void {
-    const [previous, last] = this.messages.flatMap((message) => message.sealed?.handshake ?? []).slice(-2) as [Handshake, Handshake]
+    const [previous, last] = this.messages
+      .flatMap((message) => message.sealed?.handshake ?? [])
+      .slice(-2) as [Handshake, Handshake]
     alter(last, previous)
     this.#groupInfo = last.groupInfo.slice()
   }
@@ -63,11 +116,15 @@ export class FakeCluster {
     if (!sealed) return this.epoch > 0 ? problem('encrypted_only') : undefined
     if (sealed.handshake) {
       if (sealed.epoch !== this.epoch) return problem('stale_epoch', this.epoch)
-      return sealed.handshake.change < this.#lastRemoval ? problem('stale_members', this.#change) : undefined
+      return sealed.handshake.change < this.#lastRemoval
+        ? problem('stale_members', this.#change)
+        : undefined
     }
     if (this.epoch === 0) return problem('not_encrypted')
     if (this.#isDue) return problem('rekey_due')
-    return sealed.epoch > this.epoch || sealed.epoch < Math.max(this.epoch - 3, this.#oldest) ? problem('stale_epoch', this.epoch) : undefined
+    return sealed.epoch > this.epoch || sealed.epoch < Math.max(this.epoch - 3, this.#oldest)
+      ? problem('stale_epoch', this.epoch)
+      : undefined
   }
 
   respond(device: DeviceIdentity, request: KeyRequest): KeyResponse {
@@ -77,10 +134,22 @@ export class FakeCluster {
       return { kind: 'published' }
     }
     if (!this.members.includes(device.user)) return { kind: 'refused' }
-    if (request.kind === 'groupInfo') return this.epoch === 0 ? { kind: 'notEncrypted' } : { kind: 'encrypted', epoch: this.epoch, groupInfo: this.#groupInfo }
+    if (request.kind === 'groupInfo')
+      return this.epoch === 0
+        ? { kind: 'notEncrypted' }
+        : { kind: 'encrypted', epoch: this.epoch, groupInfo: this.#groupInfo }
     const { members } = this
-    const packages = [...this.packages].map(([name, bytes]) => ({ ...parseIdentity(new TextEncoder().encode(name))!, bytes }))
-    return { kind: 'roster', members, packages: packages.filter(({ user }) => members.includes(user) && (request.of ?? members).includes(user)) }
+    const packages = [...this.packages].map(([name, bytes]) => ({
+      ...parseIdentity(new TextEncoder().encode(name))!,
+      bytes,
+    }))
+    return {
+      kind: 'roster',
+      members,
+      packages: packages.filter(
+        ({ user }) => members.includes(user) && (request.of ?? members).includes(user),
+      ),
+    }
   }
 }
 
@@ -92,24 +161,62 @@ export class TestDevice {
   #wanted = false
   #receivedCount: number
 
-  constructor(readonly log: FakeCluster, readonly user: string, readonly device: string) { this.#receivedCount = log.messages.length }
+  constructor(
+    readonly log: FakeCluster,
+    readonly user: string,
+    readonly device: string,
+  ) {
+    this.#receivedCount = log.messages.length
+  }
 
-  get peer(): Peer { return this.log.peer.kind === 'group' ? this.log.peer : { kind: 'direct', name: this.log.members.find((item) => item !== this.user) ?? this.user } }
-  get row(): StoredGroup { return this.#rows.get(this.log.id) as StoredGroup }
-  get texts(): string[] { return [...this.known.values()].sort((a, b) => a.seq - b.seq).filter((item) => !isHandshake(item) && item.encryption !== 'invalid').map((item) => item.text || `(${item.encryption})`) }
+  get peer(): Peer {
+    return this.log.peer.kind === 'group'
+      ? this.log.peer
+      : { kind: 'direct', name: this.log.members.find((item) => item !== this.user) ?? this.user }
+  }
+  get row(): StoredGroup {
+    return this.#rows.get(this.log.id) as StoredGroup
+  }
+  get texts(): string[] {
+    return [...this.known.values()]
+      .sort((a, b) => a.seq - b.seq)
+      .filter((item) => !isHandshake(item) && item.encryption !== 'invalid')
+      .map((item) => item.text || `(${item.encryption})`)
+  }
 
   /** The senders of the handshakes that this device found invalid. */
-  get blamed(): string[] { return [...this.known.values()].filter((item) => item.encryption === 'invalid').map((item) => item.sender) }
+  get blamed(): string[] {
+    return [...this.known.values()]
+      .filter((item) => item.encryption === 'invalid')
+      .map((item) => item.sender)
+  }
 
   enqueue(text: string): void {
     const { id: conversation, now: at } = this.log
-    this.#outbox.push({ id: generateId(), conversation, peer: this.peer, order: 0, place: 0, text, replyTo: 0, files: [], at, tried: false })
+    this.#outbox.push({
+      id: generateId(),
+      conversation,
+      peer: this.peer,
+      order: 0,
+      place: 0,
+      text,
+      replyTo: 0,
+      files: [],
+      at,
+      tried: false,
+    })
   }
-  encrypt(): void { this.#wanted = true }
+  encrypt(): void {
+    this.#wanted = true
+  }
 
   /** Runs `act` on freshly restored keys, then stores their changes. */
   async #withRestoredKeys<T>(act: (keys: Keys) => Promise<T>): Promise<T> {
-    const keys = new Keys({ user: this.user, device: this.device }, loadMls, structuredClone([...this.#rows.values()]))
+    const keys = new Keys(
+      { user: this.user, device: this.device },
+      loadMls,
+      structuredClone([...this.#rows.values()]),
+    )
     keys.isReady = true
     if (this.#wanted) await keys.requestEncryption(this.log.id, this.peer)
     const done = await act(keys)
@@ -118,7 +225,12 @@ export class TestDevice {
   }
 
   /** Processes new log entries. Returns whether there were any. */
-  async receive(): Promise<boolean> { return this.log.messages.length > this.#receivedCount && this.#withRestoredKeys((keys) => this.#processLog(keys)) }
+  async receive(): Promise<boolean> {
+    return (
+      this.log.messages.length > this.#receivedCount &&
+      this.#withRestoredKeys((keys) => this.#processLog(keys))
+    )
+  }
 
   async #processLog(keys: Keys): Promise<boolean> {
     const entries = this.log.messages.slice(this.#receivedCount)
@@ -138,14 +250,21 @@ export class TestDevice {
     return this.#withRestoredKeys(async (keys) => {
       await keys.sendable(this.#outbox)
       let progressed = false
-      for (let request = await keys.nextRequest(this.log.now); request; request = await keys.nextRequest(this.log.now)) {
+      for (
+        let request = await keys.nextRequest(this.log.now);
+        request;
+        request = await keys.nextRequest(this.log.now)
+      ) {
         const response = this.log.respond(this, request)
         if (leaving) keys.processChanges(this.#removal(leaving, this.log.remove(leaving)))
         leaving = ''
         if (await arriving?.send()) await this.#processLog(keys)
         arriving = undefined
         await keys.onResponse(request, response, this.log.now)
-        progressed ||= request.kind !== 'groupInfo' && response.kind !== 'unavailable' && keys.stalledConversations().length === 0
+        progressed ||=
+          request.kind !== 'groupInfo' &&
+          response.kind !== 'unavailable' &&
+          keys.stalledConversations().length === 0
       }
       return progressed
     })
@@ -167,7 +286,14 @@ export class TestDevice {
     await this.#withRestoredKeys(async (keys) => {
       if (typeof response === 'number') {
         const step = keys.onStored(next.id, response, this.log.now)
-        this.known.set(response, step ?? { ...this.log.messages[response - 1]!, text: next.text, ...(next.sealed ? { encryption: 'opened' } : {}) })
+        this.known.set(
+          response,
+          step ?? {
+            ...this.log.messages[response - 1]!,
+            text: next.text,
+            ...(next.sealed ? { encryption: 'opened' } : {}),
+          },
+        )
         this.#outbox = this.#outbox.filter((item) => item.id !== next.id)
       } else {
         keys.onRefused(next.id, this.log.id, response, this.log.now)
@@ -177,12 +303,27 @@ export class TestDevice {
     return true
   }
 
-  async list(): Promise<void> { await this.#withRestoredKeys((keys) => keys.joinListed([{ id: this.log.id, peer: this.peer }], this.log.now)) }
+  async list(): Promise<void> {
+    await this.#withRestoredKeys((keys) =>
+      keys.joinListed([{ id: this.log.id, peer: this.peer }], this.log.now),
+    )
+  }
 
   #removal(member: string, number: number): Change[] {
-    return [{ conversation: this.log.id, number, after: 0, by: 'x', at: 0, what: { kind: 'removed', member } }]
+    return [
+      {
+        conversation: this.log.id,
+        number,
+        after: 0,
+        by: 'x',
+        at: 0,
+        what: { kind: 'removed', member },
+      },
+    ]
   }
-  async notifyRemoval(member: string, number: number): Promise<void> { await this.#withRestoredKeys(async (keys) => keys.processChanges(this.#removal(member, number))) }
+  async notifyRemoval(member: string, number: number): Promise<void> {
+    await this.#withRestoredKeys(async (keys) => keys.processChanges(this.#removal(member, number)))
+  }
 
   /** The key package that this device would publish. */
   async keyPackage(): Promise<Uint8Array> {
@@ -211,7 +352,11 @@ export class TestDevice {
       const request = await keys.nextRequest(this.log.now)
       const response = request && this.log.respond(this, request)
       if (response?.kind !== 'roster') throw new Error('expected a roster request')
-      await keys.onResponse(request!, { ...response, packages: [...response.packages, { user, device, bytes }] }, this.log.now)
+      await keys.onResponse(
+        request!,
+        { ...response, packages: [...response.packages, { user, device, bytes }] },
+        this.log.now,
+      )
     })
   }
 }

@@ -10,9 +10,13 @@ import type { DeviceIdentity } from './identity.js'
 const BACKUP_PAGE_ENTRIES = 3
 
 const base64 = (bytes: Uint8Array) => Buffer.from(bytes).toString('base64')
-const refuse = (status: number, code: string) => Response.json({ code, detail: code, retryable: false }, { status })
+const refuse = (status: number, code: string) =>
+  Response.json({ code, detail: code, retryable: false }, { status })
 
-interface Backup { keyId: string; entries: Map<string, string> }
+interface Backup {
+  keyId: string
+  entries: Map<string, string>
+}
 
 export class FakeNode {
   readonly backups = new Map<string, Backup>()
@@ -30,14 +34,20 @@ export class FakeNode {
 
   connect(): Connection {
     const connection: Connection = {
-      transport: 'websocket', origin: 'https://node', onFrame: () => {}, onClose: () => {},
-      send: (frame) => this.#onFrame(connection, structuredClone(frame)), close: () => this.#connections.delete(connection),
+      transport: 'websocket',
+      origin: 'https://node',
+      onFrame: () => {},
+      onClose: () => {},
+      send: (frame) => this.#onFrame(connection, structuredClone(frame)),
+      close: () => this.#connections.delete(connection),
     }
     return connection
   }
 
   /** Sends a frame to every connection, as a node that lies could. */
-  broadcast(frame: ServerFrame): void { for (const connection of this.#connections.keys()) this.#push(connection, frame) }
+  broadcast(frame: ServerFrame): void {
+    for (const connection of this.#connections.keys()) this.#push(connection, frame)
+  }
 
   #push(connection: Connection, frame: ServerFrame): void {
     const copy = structuredClone(frame)
@@ -62,40 +72,84 @@ export class FakeNode {
       const seq = this.log.append(identity.user, identity.device, frame.message)
       if (typeof seq !== 'number') return reply({ type: 'sent', tag, problem: seq })
       reply({ type: 'sent', tag, stored: { seq, at: this.log.now++, order: frame.message.order } })
-      for (const other of this.#connections.keys()) if (other !== connection) this.#push(other, { type: 'deliver', messages: messages.slice(count) })
+      for (const other of this.#connections.keys())
+        if (other !== connection)
+          this.#push(other, { type: 'deliver', messages: messages.slice(count) })
     } else if (frame.type === 'change' && frame.op.kind === 'delete') {
       const { seq } = frame.op
-      messages[seq - 1] = { ...messages[seq - 1]!, sealed: undefined, silent: undefined, deleted: true }
+      messages[seq - 1] = {
+        ...messages[seq - 1]!,
+        sealed: undefined,
+        silent: undefined,
+        deleted: true,
+      }
       reply({ type: 'changed', tag })
-      const change = { conversation, number: ++this.#changes, after: messages.length, by: identity.user, at: 0, what: { kind: 'deleted' as const, seq } }
-      for (const other of this.#connections.keys()) this.#push(other, { type: 'changes', changes: [change] })
+      const change = {
+        conversation,
+        number: ++this.#changes,
+        after: messages.length,
+        by: identity.user,
+        at: 0,
+        what: { kind: 'deleted' as const, seq },
+      }
+      for (const other of this.#connections.keys())
+        this.#push(other, { type: 'changes', changes: [change] })
     } else if (frame.type === 'confirm') {
       this.#cursors.set(identity.device, frame.seq)
-      if (frame.read) this.reads.push({ user: identity.user, seq: frame.seq, unreadable: frame.unreadable ?? [] })
+      if (frame.read)
+        this.reads.push({ user: identity.user, seq: frame.seq, unreadable: frame.unreadable ?? [] })
       reply({ type: 'confirmed', tag, conversation, read: frame.read ? frame.seq : 0 })
     } else if (frame.type === 'history') {
-      reply({ type: 'page', tag, messages: messages.slice(0, frame.before - 1), expired: 0, last: messages.length })
+      reply({
+        type: 'page',
+        tag,
+        messages: messages.slice(0, frame.before - 1),
+        expired: 0,
+        last: messages.length,
+      })
     } else reply({ type: 'pong', tag })
   }
 
-  readonly fetch = async (url: string, { method, headers, body }: RequestInit): Promise<Response> => {
+  readonly fetch = async (
+    url: string,
+    { method, headers, body }: RequestInit,
+  ): Promise<Response> => {
     if (this.isRestDown) throw new TypeError('fetch failed')
     const { pathname: path, searchParams: query } = new URL(url)
     const json = typeof body === 'string' ? JSON.parse(body) : undefined
     if (path === '/v1/sessions') return this.#signIn(json.userId)
     const identity = parseToken(new Headers(headers).get('authorization')!.slice('Bearer '.length))
-    if (path.includes('/key-backup')) return this.#serveBackup(identity.user, `${method} ${path.split('/').at(-1)}`, query, json)
-    if (path === '/v1/conversations') return Response.json({ conversations: this.#list(identity.user), next_after: null })
-    if (path.endsWith('/messages')) return Response.json({ messages: [{ payload: this.log.messages.map(toJson) }] })
+    if (path.includes('/key-backup'))
+      return this.#serveBackup(identity.user, `${method} ${path.split('/').at(-1)}`, query, json)
+    if (path === '/v1/conversations')
+      return Response.json({ conversations: this.#list(identity.user), next_after: null })
+    if (path.endsWith('/messages'))
+      return Response.json({ messages: [{ payload: this.log.messages.map(toJson) }] })
     if (path === '/v1/search') return Response.json({ messages: [], incomplete: false })
-    if (path.startsWith('/v1/groups/')) return Response.json({ kind: 'group', members: this.log.members.map((userId) => ({ userId, role: 'admin' })) })
-    if (path.endsWith('/key-package')) return Response.json(this.log.respond(identity, { kind: 'publish', package: body as Uint8Array }))
+    if (path.startsWith('/v1/groups/'))
+      return Response.json({
+        kind: 'group',
+        members: this.log.members.map((userId) => ({ userId, role: 'admin' })),
+      })
+    if (path.endsWith('/key-package'))
+      return Response.json(
+        this.log.respond(identity, { kind: 'publish', package: body as Uint8Array }),
+      )
     if (path.endsWith('/key-packages')) {
-      const found = [...this.log.packages].filter(([name]) => name.startsWith(`${path.split('/')[3]}/`))
-      return Response.json({ keyPackages: found.map(([name, bytes]) => ({ deviceId: name.split('/')[1], keyPackage: base64(bytes) })) })
+      const found = [...this.log.packages].filter(([name]) =>
+        name.startsWith(`${path.split('/')[3]}/`),
+      )
+      return Response.json({
+        keyPackages: found.map(([name, bytes]) => ({
+          deviceId: name.split('/')[1],
+          keyPackage: base64(bytes),
+        })),
+      })
     }
     const info = this.log.respond(identity, { kind: 'groupInfo', id: this.log.id })
-    return info.kind === 'encrypted' ? Response.json({ epoch: info.epoch, groupInfo: base64(info.groupInfo) }) : refuse(404, 'not_encrypted')
+    return info.kind === 'encrypted'
+      ? Response.json({ epoch: info.epoch, groupInfo: base64(info.groupInfo) })
+      : refuse(404, 'not_encrypted')
   }
 
   /** A new device starts at the end of the log. */
@@ -103,21 +157,56 @@ export class FakeNode {
     const deviceId = String(this.#cursors.size + 1).padStart(16, '0')
     this.#cursors.set(deviceId, this.log.messages.length)
     const expiresAt = new Date(Date.now() + 3_600_000).toISOString()
-    return Response.json({ userId, deviceId, accessToken: `${userId}/${deviceId}`, refreshToken: 'refresh', expiresAt })
+    return Response.json({
+      userId,
+      deviceId,
+      accessToken: `${userId}/${deviceId}`,
+      refreshToken: 'refresh',
+      expiresAt,
+    })
   }
 
   #list(user: string): object[] {
     const { id, peer, members, messages, epoch } = this.log
     const last = messages.at(-1)
-    const name = peer.kind === 'group' ? { groupId: peer.name } : { userId: members.find((member) => member !== user) }
-    const read = Math.max(0, ...this.reads.filter((item) => item.user === user).map(({ seq }) => seq))
-    return !last ? [] : [{
-      conversationId: id, kind: peer.kind, ...name, encrypted: epoch > 0, lastSequence: last.seq, lastChange: this.#changes, read, expiredUpTo: 0,
-      lastActivity: new Date(last.at).toISOString(), lastMessage: toJson(last), unread: messages.slice(read).filter(({ sender }) => sender !== user).length,
-    }]
+    const name =
+      peer.kind === 'group'
+        ? { groupId: peer.name }
+        : { userId: members.find((member) => member !== user) }
+    const read = Math.max(
+      0,
+      ...this.reads.filter((item) => item.user === user).map(({ seq }) => seq),
+    )
+    return !last
+      ? []
+      : [
+          {
+            conversationId: id,
+            kind: peer.kind,
+            ...name,
+            encrypted: epoch > 0,
+            lastSequence: last.seq,
+            lastChange: this.#changes,
+            read,
+            expiredUpTo: 0,
+            lastActivity: new Date(last.at).toISOString(),
+            lastMessage: toJson(last),
+            unread: messages.slice(read).filter(({ sender }) => sender !== user).length,
+          },
+        ]
   }
 
-  #serveBackup(user: string, route: string, query: URLSearchParams, json: { keyId: string; replaces?: string; put: { id: string; data: string }[]; delete: string[] }): Response {
+  #serveBackup(
+    user: string,
+    route: string,
+    query: URLSearchParams,
+    json: {
+      keyId: string
+      replaces?: string
+      put: { id: string; data: string }[]
+      delete: string[]
+    },
+  ): Response {
     const backup = this.backups.get(user)
     const done = new Response(null, { status: 204 })
     if (route === 'PUT key-backup') {
@@ -129,9 +218,18 @@ export class FakeNode {
     const { keyId, entries } = backup
     if (route === 'GET key-backup') return Response.json({ keyId, entries: entries.size })
     if (route === 'GET entries') {
-      const ids = [...entries.keys()].sort().filter((id) => id.startsWith(query.get('prefix') ?? '') && id > (query.get('after') ?? ''))
-      const page = ids.slice(0, Math.min(BACKUP_PAGE_ENTRIES, Number(query.get('limit') ?? Infinity)))
-      return Response.json({ keyId, entries: page.map((id) => ({ id, data: entries.get(id) })), next: page.length < ids.length ? page.at(-1) : null })
+      const ids = [...entries.keys()]
+        .sort()
+        .filter((id) => id.startsWith(query.get('prefix') ?? '') && id > (query.get('after') ?? ''))
+      const page = ids.slice(
+        0,
+        Math.min(BACKUP_PAGE_ENTRIES, Number(query.get('limit') ?? Infinity)),
+      )
+      return Response.json({
+        keyId,
+        entries: page.map((id) => ({ id, data: entries.get(id) })),
+        next: page.length < ids.length ? page.at(-1) : null,
+      })
     }
     if (route === 'DELETE key-backup') this.backups.delete(user)
     else if (json.keyId !== keyId) return refuse(409, 'conflict')
@@ -147,10 +245,28 @@ function parseToken(token: string): DeviceIdentity {
   return { user, device }
 }
 
-function toJson({ conversation, seq, sender, peer, messageId, at, text, deleted, sealed, silent }: Message): object {
+function toJson({
+  conversation,
+  seq,
+  sender,
+  peer,
+  messageId,
+  at,
+  text,
+  deleted,
+  sealed,
+  silent,
+}: Message): object {
   return {
-    conversationId: conversation, sequence: seq, senderId: sender, [peer.kind === 'group' ? 'groupId' : 'receiverId']: peer.name, messageId, deleted,
-    serverTimestamp: new Date(at).toISOString(), messageText: text, attachmentURI: [],
+    conversationId: conversation,
+    sequence: seq,
+    senderId: sender,
+    [peer.kind === 'group' ? 'groupId' : 'receiverId']: peer.name,
+    messageId,
+    deleted,
+    serverTimestamp: new Date(at).toISOString(),
+    messageText: text,
+    attachmentURI: [],
     sealed: sealed && { epoch: sealed.epoch, handshake: sealed.handshake && {}, silent },
   }
 }

@@ -14,14 +14,22 @@ export const SEGMENT_BYTES = 1 << 20
 const PLAINTEXT_BYTES = SEGMENT_BYTES - TAG_BYTES
 
 /** Bytes that are read in parts. A `Blob` is one. */
-export interface ByteSource { size: number; slice(from: number, to: number): Blob | Promise<Blob> }
+export interface ByteSource {
+  size: number
+  slice(from: number, to: number): Blob | Promise<Blob>
+}
 
 /** Generates a key for one file, in hexadecimal. */
-export function generateFileKey(): string { return toHex(crypto.getRandomValues(new Uint8Array(KEY_BYTES))) }
+export function generateFileKey(): string {
+  return toHex(crypto.getRandomValues(new Uint8Array(KEY_BYTES)))
+}
 
 /** Returns the size of the largest file whose ciphertext has at most `bytes` bytes. */
 export function plaintextSize(bytes: number): number {
-  return Math.floor(bytes / SEGMENT_BYTES) * PLAINTEXT_BYTES + Math.max(0, (bytes % SEGMENT_BYTES) - TAG_BYTES)
+  return (
+    Math.floor(bytes / SEGMENT_BYTES) * PLAINTEXT_BYTES +
+    Math.max(0, (bytes % SEGMENT_BYTES) - TAG_BYTES)
+  )
 }
 
 /** Encrypts a file on demand and deterministically, so that an interrupted upload can resume. */
@@ -33,8 +41,16 @@ export function encryptFile(file: Blob, key: string): ByteSource {
       const first = Math.floor(from / SEGMENT_BYTES)
       const segments: ArrayBuffer[] = []
       for (let index = first; index < count && index * SEGMENT_BYTES < to; index += 1) {
-        const plaintext = await file.slice(index * PLAINTEXT_BYTES, (index + 1) * PLAINTEXT_BYTES).arrayBuffer()
-        segments.push(await crypto.subtle.encrypt(algorithm(index, index === count - 1), await importKey(key), plaintext))
+        const plaintext = await file
+          .slice(index * PLAINTEXT_BYTES, (index + 1) * PLAINTEXT_BYTES)
+          .arrayBuffer()
+        segments.push(
+          await crypto.subtle.encrypt(
+            algorithm(index, index === count - 1),
+            await importKey(key),
+            plaintext,
+          ),
+        )
       }
       return new Blob(segments).slice(from - first * SEGMENT_BYTES, to - first * SEGMENT_BYTES)
     },
@@ -42,10 +58,17 @@ export function encryptFile(file: Blob, key: string): ByteSource {
 }
 
 /** Decrypts one segment. Rejects with `damaged_file` if the key, the bytes or the position is wrong. */
-export async function decryptSegment(segment: Blob, key: string, index: number, isLast: boolean): Promise<Blob> {
+export async function decryptSegment(
+  segment: Blob,
+  key: string,
+  index: number,
+  isLast: boolean,
+): Promise<Blob> {
   const ciphertext = await segment.arrayBuffer()
   try {
-    return new Blob([await crypto.subtle.decrypt(algorithm(index, isLast), await importKey(key), ciphertext)])
+    return new Blob([
+      await crypto.subtle.decrypt(algorithm(index, isLast), await importKey(key), ciphertext),
+    ])
   } catch (cause) {
     throw new SynodError(localProblem('damaged_file', 'The file cannot be decrypted.'), { cause })
   }

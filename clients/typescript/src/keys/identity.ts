@@ -5,11 +5,18 @@ import { decodeUtf8 } from '../utf8.js'
 const utf8 = new TextEncoder()
 
 /** One device of one user; the device as 16 hexadecimal digits. */
-export interface DeviceIdentity { user: string; device: string }
+export interface DeviceIdentity {
+  user: string
+  device: string
+}
 /** A device with its public signature key. */
-export interface DeviceKey extends DeviceIdentity { key: Uint8Array }
+export interface DeviceKey extends DeviceIdentity {
+  key: Uint8Array
+}
 
-export function encodeIdentity({ user, device }: DeviceIdentity): Uint8Array { return utf8.encode(`${user}/${device}`) }
+export function encodeIdentity({ user, device }: DeviceIdentity): Uint8Array {
+  return utf8.encode(`${user}/${device}`)
+}
 
 /**
  * Returns undefined for a malformed identity. User names may contain slashes; device ids cannot.

@@ -9,7 +9,11 @@ const device = (at: number) => at.toString(16).padStart(16, '0')
 
 test('after enabling encryption all devices can read, and the log has no plaintext', async () => {
   const log = await directCluster()
-  const [anna, ben, tab] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2)), new TestDevice(log, 'anna', device(3))]
+  const [anna, ben, tab] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+    new TestDevice(log, 'anna', device(3)),
+  ]
   anna.enqueue('open')
   await runUntilIdle(anna, ben, tab)
   anna.encrypt()
@@ -37,7 +41,10 @@ test('messages wait until the recipient has a device that can decrypt', async ()
 
 test('when both enable encryption at once, one wins and both messages are readable', async () => {
   const log = await directCluster()
-  const [anna, ben] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2))]
+  const [anna, ben] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+  ]
   await runUntilIdle(anna, ben)
   for (const one of [anna, ben]) {
     one.encrypt()
@@ -52,7 +59,10 @@ test('when both enable encryption at once, one wins and both messages are readab
 
 test('a new device reads only messages sent after it joined', async () => {
   const log = await directCluster()
-  const [anna, ben] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2))]
+  const [anna, ben] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+  ]
   await runUntilIdle(anna, ben)
   anna.encrypt()
   anna.enqueue('early')
@@ -69,7 +79,10 @@ test('a new device reads only messages sent after it joined', async () => {
 
 test('a device joins a conversation listed as encrypted before any message arrives', async () => {
   const log = await directCluster()
-  const [anna, ben] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2))]
+  const [anna, ben] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+  ]
   await runUntilIdle(anna, ben)
   anna.encrypt()
   await runUntilIdle(anna, ben)
@@ -98,35 +111,54 @@ test('a removed member is dropped from the group, and the rest continue with new
   expect(anna.row.group!.ratchetTree.filter((node) => node?.nodeType === 'leaf')).toHaveLength(2)
 })
 
-test.each([0, 60])('an unpublished device is removed with the member who added it (%i other members)', async (others) => {
-  const log = await groupCluster(['anna', 'ben', 'mallory', ...Array.from({ length: others }, (_, at) => `m${at}`)])
-  const [anna, ben, mallory] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2)), new TestDevice(log, 'mallory', device(3))]
-  await runUntilIdle(anna, ben, mallory)
-  anna.encrypt()
-  anna.enqueue('all of us')
-  await runUntilIdle(anna, ben, mallory)
-  const [impostor, late] = [new TestDevice(log, 'ben', device(4)), new TestDevice(log, 'ben', device(5))]
-  await late.list()
-  await runUntilIdle(anna, ben, mallory, late)
-  await mallory.commitUnpublishedDevice(impostor)
-  await runUntilIdle(anna, ben, mallory, late)
-  anna.enqueue('and one more')
-  await runUntilIdle(anna, ben, mallory, late)
-  await impostor.receive()
-  expect(impostor.texts).toEqual(['and one more']) // What Mallory may read.
-  await anna.notifyRemoval('mallory', log.remove('mallory'))
-  anna.enqueue('without her')
-  await runUntilIdle(anna, ben, late)
-  await impostor.receive()
-  expect(impostor.texts).toEqual(['and one more', '(before)'])
-  expect(ben.texts).toEqual(['all of us', 'and one more', 'without her'])
-  // It was not mistaken for an impostor.
-  expect(late.texts).toEqual(['and one more', 'without her'])
-})
+test.each([0, 60])(
+  'an unpublished device is removed with the member who added it (%i other members)',
+  async (others) => {
+    const log = await groupCluster([
+      'anna',
+      'ben',
+      'mallory',
+      ...Array.from({ length: others }, (_, at) => `m${at}`),
+    ])
+    const [anna, ben, mallory] = [
+      new TestDevice(log, 'anna', device(1)),
+      new TestDevice(log, 'ben', device(2)),
+      new TestDevice(log, 'mallory', device(3)),
+    ]
+    await runUntilIdle(anna, ben, mallory)
+    anna.encrypt()
+    anna.enqueue('all of us')
+    await runUntilIdle(anna, ben, mallory)
+    const [impostor, late] = [
+      new TestDevice(log, 'ben', device(4)),
+      new TestDevice(log, 'ben', device(5)),
+    ]
+    await late.list()
+    await runUntilIdle(anna, ben, mallory, late)
+    await mallory.commitUnpublishedDevice(impostor)
+    await runUntilIdle(anna, ben, mallory, late)
+    anna.enqueue('and one more')
+    await runUntilIdle(anna, ben, mallory, late)
+    await impostor.receive()
+    expect(impostor.texts).toEqual(['and one more']) // What Mallory may read.
+    await anna.notifyRemoval('mallory', log.remove('mallory'))
+    anna.enqueue('without her')
+    await runUntilIdle(anna, ben, late)
+    await impostor.receive()
+    expect(impostor.texts).toEqual(['and one more', '(before)'])
+    expect(ben.texts).toEqual(['all of us', 'and one more', 'without her'])
+    // It was not mistaken for an impostor.
+    expect(late.texts).toEqual(['and one more', 'without her'])
+  },
+)
 
 test('a device that rejoins verifies every leaf', async () => {
   const log = await groupCluster(['anna', 'ben', 'mallory'])
-  const [anna, ben, mallory] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2)), new TestDevice(log, 'mallory', device(3))]
+  const [anna, ben, mallory] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+    new TestDevice(log, 'mallory', device(3)),
+  ]
   await runUntilIdle(anna, ben, mallory)
   anna.encrypt()
   await runUntilIdle(anna, ben, mallory)
@@ -146,7 +178,11 @@ test('a device that rejoins verifies every leaf', async () => {
 
 test('a key package published under the name of another user is ignored', async () => {
   const log = await groupCluster(['anna', 'ben', 'mallory'])
-  const [anna, ben, impostor] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2)), new TestDevice(log, 'ben', device(4))]
+  const [anna, ben, impostor] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+    new TestDevice(log, 'ben', device(4)),
+  ]
   log.packages.set(`mallory/${device(3)}`, await impostor.keyPackage())
   await runUntilIdle(anna, ben)
   anna.encrypt()
@@ -159,7 +195,9 @@ test('a key package published under the name of another user is ignored', async 
 
 test('a member removed during a roster request gets no new keys', async () => {
   const log = await groupCluster(['anna', 'ben', 'cleo', 'eve'])
-  const all = ['anna', 'ben', 'cleo', 'eve'].map((user, at) => new TestDevice(log, user, device(at)))
+  const all = ['anna', 'ben', 'cleo', 'eve'].map(
+    (user, at) => new TestDevice(log, user, device(at)),
+  )
   const [anna, ben, , eve] = all as [TestDevice, TestDevice, TestDevice, TestDevice]
   await runUntilIdle(...all)
   anna.encrypt()
@@ -176,8 +214,17 @@ test('a member removed during a roster request gets no new keys', async () => {
 })
 
 test('a device that joins a large group during a roster request is not removed', async () => {
-  const log = await groupCluster(['anna', 'ben', 'cleo', ...Array.from({ length: 60 }, (_, at) => `m${at}`)])
-  const [anna, ben, cleo] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2)), new TestDevice(log, 'cleo', device(3))]
+  const log = await groupCluster([
+    'anna',
+    'ben',
+    'cleo',
+    ...Array.from({ length: 60 }, (_, at) => `m${at}`),
+  ])
+  const [anna, ben, cleo] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+    new TestDevice(log, 'cleo', device(3)),
+  ]
   await runUntilIdle(anna, ben, cleo)
   anna.encrypt()
   await runUntilIdle(anna, ben, cleo)
@@ -200,7 +247,11 @@ test('a device that joins a large group during a roster request is not removed',
 
 test('a device joins externally only after publishing its key package', async () => {
   const log = await groupCluster(['anna', 'ben'])
-  const [anna, ben, late] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2)), new TestDevice(log, 'ben', device(4))]
+  const [anna, ben, late] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+    new TestDevice(log, 'ben', device(4)),
+  ]
   await runUntilIdle(anna, ben)
   anna.encrypt()
   await runUntilIdle(anna, ben)
@@ -215,7 +266,10 @@ test('a device joins externally only after publishing its key package', async ()
 
 test('a message whose response is lost is resent byte for byte', async () => {
   const log = await directCluster()
-  const [anna, ben] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2))]
+  const [anna, ben] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+  ]
   await runUntilIdle(anna, ben)
   anna.encrypt()
   anna.enqueue('first')
@@ -229,7 +283,10 @@ test('a message whose response is lost is resent byte for byte', async () => {
 
 test('a message with a forged id or sender is hidden and blocks nothing', async () => {
   const log = await directCluster()
-  const [anna, ben] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2))]
+  const [anna, ben] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+  ]
   await runUntilIdle(anna, ben)
   anna.encrypt()
   for (const text of ['one', 'two', 'three', 'four']) anna.enqueue(text)
@@ -238,74 +295,112 @@ test('a message with a forged id or sender is hidden and blocks nothing', async 
   encrypted[0]!.messageId = 'another'
   encrypted[1]!.sender = 'ben'
   encrypted[2]!.sealed!.message![40]! ^= 1
-  log.messages.push({ ...log.messages[0]!, seq: log.messages.length + 1, sealed: undefined, text: 'in the clear', messageId: 'x' })
+  log.messages.push({
+    ...log.messages[0]!,
+    seq: log.messages.length + 1,
+    sealed: undefined,
+    text: 'in the clear',
+    messageId: 'x',
+  })
   await runUntilIdle(ben)
   expect(ben.texts).toEqual(['(forged)', '(forged)', '(forged)', 'four', '(clear)'])
 })
 
-test('all devices can decrypt after many commits by many devices', { timeout: 60_000 }, async () => {
-  const log = await groupCluster(['anna', 'ben', 'cleo', 'dan'])
-  const all: TestDevice[] = []
-  for (let at = 0; at < 9; at += 1) {
-    const one = new TestDevice(log, log.members[at % 4]!, device(at))
-    all.push(one)
-    if (at === 3) {
+test(
+  'all devices can decrypt after many commits by many devices',
+  { timeout: 60_000 },
+  async () => {
+    const log = await groupCluster(['anna', 'ben', 'cleo', 'dan'])
+    const all: TestDevice[] = []
+    for (let at = 0; at < 9; at += 1) {
+      const one = new TestDevice(log, log.members[at % 4]!, device(at))
+      all.push(one)
+      if (at === 3) {
+        await runUntilIdle(...all)
+        all[0]!.encrypt()
+      }
+      one.enqueue(`from ${at}`)
       await runUntilIdle(...all)
-      all[0]!.encrypt()
     }
-    one.enqueue(`from ${at}`)
+    expect(log.epoch).toBeGreaterThan(4)
+    expect(all.flatMap((one) => one.blamed)).toEqual([])
+    for (const one of all) one.enqueue(`of ${one.device}`)
     await runUntilIdle(...all)
-  }
-  expect(log.epoch).toBeGreaterThan(4)
-  expect(all.flatMap((one) => one.blamed)).toEqual([])
-  for (const one of all) one.enqueue(`of ${one.device}`)
-  await runUntilIdle(...all)
-  for (const one of all) expect(one.texts.slice(-9).sort()).toEqual(all.map((each) => `of ${each.device}`).sort())
-  const nodes = all[0]!.row.group!.ratchetTree.flatMap((node) => (node?.nodeType === 'parent' ? node.parent.hpkePublicKey.length : []))
-  expect(new Set(nodes)).toEqual(new Set([32])) // Other MLS libraries check the key length.
-})
+    for (const one of all)
+      expect(one.texts.slice(-9).sort()).toEqual(all.map((each) => `of ${each.device}`).sort())
+    const nodes = all[0]!.row.group!.ratchetTree.flatMap((node) =>
+      node?.nodeType === 'parent' ? node.parent.hpkePublicKey.length : [],
+    )
+    expect(new Set(nodes)).toEqual(new Set([32])) // Other MLS libraries check the key length.
+  },
+)
 
-const flipLastBit = (bytes: Uint8Array) => { bytes[bytes.length - 1]! ^= 1 }
+const flipLastBit = (bytes: Uint8Array) => {
+  bytes[bytes.length - 1]! ^= 1
+}
 const TAMPERINGS: [string, (handshake: Handshake, previous: Handshake) => void][] = [
-  ['one byte each', (handshake) => { Object.assign(handshake, { commit: Uint8Array.of(1), groupInfo: Uint8Array.of(1) }) }],
+  [
+    'one byte each',
+    (handshake) => {
+      Object.assign(handshake, { commit: Uint8Array.of(1), groupInfo: Uint8Array.of(1) })
+    },
+  ],
   ['a wrong membership tag', ({ commit }) => flipLastBit(commit)],
   ['a wrong GroupInfo signature', ({ groupInfo }) => flipLastBit(groupInfo)],
-  ['a replayed GroupInfo', (handshake, previous) => { handshake.groupInfo = previous.groupInfo }],
-  ['an unusable reset', (handshake) => { handshake.commit = new Uint8Array(); flipLastBit(handshake.groupInfo) }],
+  [
+    'a replayed GroupInfo',
+    (handshake, previous) => {
+      handshake.groupInfo = previous.groupInfo
+    },
+  ],
+  [
+    'an unusable reset',
+    (handshake) => {
+      handshake.commit = new Uint8Array()
+      flipLastBit(handshake.groupInfo)
+    },
+  ],
 ]
 
-test.each(TAMPERINGS)('after a handshake with %s, members name its sender, reset the group and lose no message', { timeout: 60_000 }, async (_, tampering) => {
-  const log = await groupCluster(['anna', 'ben', 'mallory'])
-  const all = ['anna', 'ben', 'mallory'].map((user, at) => new TestDevice(log, user, device(at)))
-  const [anna, ben, mallory] = all as [TestDevice, TestDevice, TestDevice]
-  await runUntilIdle(...all)
-  anna.encrypt()
-  await runUntilIdle(...all)
-  for (let round = 0; round < 2; round += 1) {
-    await mallory.rekey()
-    log.tamper(tampering)
-    anna.enqueue('in flight') // Anna has not received the handshake, and encrypts for the broken group.
-    await anna.send()
+test.each(TAMPERINGS)(
+  'after a handshake with %s, members name its sender, reset the group and lose no message',
+  { timeout: 60_000 },
+  async (_, tampering) => {
+    const log = await groupCluster(['anna', 'ben', 'mallory'])
+    const all = ['anna', 'ben', 'mallory'].map((user, at) => new TestDevice(log, user, device(at)))
+    const [anna, ben, mallory] = all as [TestDevice, TestDevice, TestDevice]
     await runUntilIdle(...all)
-    ben.enqueue('recovered')
+    anna.encrypt()
     await runUntilIdle(...all)
-  }
-  for (const one of [anna, ben]) {
-    expect(one.texts).toEqual(['in flight', 'recovered', 'in flight', 'recovered'])
-    expect(one.blamed).toEqual(['mallory', 'mallory'])
-  }
-  const late = new TestDevice(log, 'ben', device(4))
-  late.enqueue('joined after the reset')
-  await runUntilIdle(anna, ben, late)
-  expect(anna.texts.at(-1)).toBe('joined after the reset')
-  for (let round = 0; round < 3; round += 1) await anna.rekey()
-  await runUntilIdle(anna, ben)
-  expect([anna, ben].flatMap((one) => one.row.note.retired)).toEqual([])
-})
+    for (let round = 0; round < 2; round += 1) {
+      await mallory.rekey()
+      log.tamper(tampering)
+      anna.enqueue('in flight') // Anna has not received the handshake, and encrypts for the broken group.
+      await anna.send()
+      await runUntilIdle(...all)
+      ben.enqueue('recovered')
+      await runUntilIdle(...all)
+    }
+    for (const one of [anna, ben]) {
+      expect(one.texts).toEqual(['in flight', 'recovered', 'in flight', 'recovered'])
+      expect(one.blamed).toEqual(['mallory', 'mallory'])
+    }
+    const late = new TestDevice(log, 'ben', device(4))
+    late.enqueue('joined after the reset')
+    await runUntilIdle(anna, ben, late)
+    expect(anna.texts.at(-1)).toBe('joined after the reset')
+    for (let round = 0; round < 3; round += 1) await anna.rekey()
+    await runUntilIdle(anna, ben)
+    expect([anna, ben].flatMap((one) => one.row.note.retired)).toEqual([])
+  },
+)
 
 test('a new device resets a group that it cannot join while all others are offline', async () => {
   const log = await directCluster()
-  const [anna, ben] = [new TestDevice(log, 'anna', device(1)), new TestDevice(log, 'ben', device(2))]
+  const [anna, ben] = [
+    new TestDevice(log, 'anna', device(1)),
+    new TestDevice(log, 'ben', device(2)),
+  ]
   await runUntilIdle(anna, ben)
   anna.encrypt()
   await runUntilIdle(anna, ben)

@@ -11,10 +11,20 @@
 import type { ConversationId, Peer } from '../ids.js'
 import type { Problem } from '../errors.js'
 import type { Change, Message, NewDevice, OutgoingMessage, EncryptedPayload } from '../records.js'
-import { encodeCrossSigning, type CrossSigning, type IdentityKeyPair } from '../verification/crypto.js'
+import {
+  encodeCrossSigning,
+  type CrossSigning,
+  type IdentityKeyPair,
+} from '../verification/crypto.js'
 import type { Contact, PublishedDevice } from '../verification/trust.js'
 import { DeviceWatcher } from '../verification/watcher.js'
-import { isEncryptedAt, MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state.js'
+import {
+  isEncryptedAt,
+  MlsGroupState,
+  type Mls,
+  type StoredIdentity,
+  type StoredGroup,
+} from './group-state.js'
 import { PendingKeyWork, type KeyResponse, type KeyRequest } from './requests.js'
 import type { DeviceIdentity } from './identity.js'
 import { ensure, ROSTER_MAX } from './limits.js'
@@ -43,7 +53,11 @@ export class Keys {
   readonly watcher: DeviceWatcher
 
   /** Restores the state from stored rows, if any. */
-  constructor(private readonly me: DeviceIdentity, private readonly mls: () => Promise<Mls>, rows: (StoredGroup | StoredIdentity)[]) {
+  constructor(
+    private readonly me: DeviceIdentity,
+    private readonly mls: () => Promise<Mls>,
+    rows: (StoredGroup | StoredIdentity)[],
+  ) {
     this.watcher = new DeviceWatcher(me.user, () => this.#identity?.signer.publicKey)
     for (const row of rows) {
       if (row.id === '') {
@@ -57,7 +71,9 @@ export class Keys {
 
   /** Returns the rows that changed since the last call, to be persisted. */
   takeChanges(): (StoredGroup | StoredIdentity)[] {
-    const rows: (StoredGroup | StoredIdentity)[] = [...this.#dirty].map((id) => this.#groupForUpdate(id).row)
+    const rows: (StoredGroup | StoredIdentity)[] = [...this.#dirty].map(
+      (id) => this.#groupForUpdate(id).row,
+    )
     for (const row of rows) this.watcher.onTree(row as StoredGroup)
     if (this.#identityChanged && this.#identity) rows.push(this.#identity)
     this.#dirty.clear()
@@ -67,7 +83,8 @@ export class Keys {
 
   /** Sets the stored identities and verifications. */
   setContacts(contacts: Contact[]): void {
-    if (this.watcher.setContacts(contacts)) for (const group of this.#groups.values()) this.watcher.onTree(group.row)
+    if (this.watcher.setContacts(contacts))
+      for (const group of this.#groups.values()) this.watcher.onTree(group.row)
   }
 
   /** Returns the users whose devices need approval in a conversation. */
@@ -109,16 +126,28 @@ export class Keys {
   async #currentPackage(now: number, used = false): Promise<OwnKeyPackage> {
     const newest = this.#identity?.packages.at(-1)
     const identityKey = this.crossSigning?.identity?.publicKey
-    const crossSigning = this.crossSigning && JSON.stringify({ ...this.crossSigning, identity: identityKey })
+    const crossSigning =
+      this.crossSigning && JSON.stringify({ ...this.crossSigning, identity: identityKey })
     // Nobody can have used an unpublished package. Replacing it would drop the one that a backlog of Welcomes is for.
-    const isSpent = (used && this.#identity?.published) || crossSigning !== this.#identity?.crossSigning
+    const isSpent =
+      (used && this.#identity?.published) || crossSigning !== this.#identity?.crossSigning
     if (newest && !isSpent && now < newest.madeAt + PACKAGE_RENEWAL_MS) return newest
     const mls = await this.mls()
     const signer = this.#identity?.signer ?? (await mls.newSigner())
-    const extension = this.crossSigning && (await encodeCrossSigning({ ...this.me, key: signer.publicKey }, this.crossSigning))
+    const extension =
+      this.crossSigning &&
+      (await encodeCrossSigning({ ...this.me, key: signer.publicKey }, this.crossSigning))
     const made = await mls.newPackage(this.me, signer, now, extension)
     const packages = [...(this.#identity?.packages ?? []), made].slice(-PACKAGES_RETAINED)
-    this.#identity = { ...this.#identity, id: '', signer, packages, published: false, crossSigning, identityKey }
+    this.#identity = {
+      ...this.#identity,
+      id: '',
+      signer,
+      packages,
+      published: false,
+      crossSigning,
+      identityKey,
+    }
     this.#identityChanged = true
     return made
   }
@@ -149,11 +178,15 @@ export class Keys {
   }
 
   /** Retries key work that was given up. */
-  retryNow(id: ConversationId): void { this.#workFor(id).retryNow() }
+  retryNow(id: ConversationId): void {
+    this.#workFor(id).retryNow()
+  }
 
   /** Returns the pending handshakes, followed by the messages that can be sent now. */
   async sendable(messages: OutgoingMessage[]): Promise<OutgoingMessage[]> {
-    const now: OutgoingMessage[] = [...this.#groups.values()].flatMap((group) => group.pendingHandshake ?? [])
+    const now: OutgoingMessage[] = [...this.#groups.values()].flatMap(
+      (group) => group.pendingHandshake ?? [],
+    )
     this.#ciphertexts.clear()
     for (const message of messages) {
       const { conversation } = message
@@ -174,20 +207,29 @@ export class Keys {
     const work = this.#pendingWork.get(id)
     // Newly added members must be able to read the next message.
     const isAddingMembers = work !== undefined && work.usersToAdd.size > 0 && !work.givenUp
-    return group?.membership === 'inside' && !isAddingMembers && group.nonMemberLeaves().length === 0
-      && this.watcher.trust.pausedBy(group.row).length === 0
+    return (
+      group?.membership === 'inside' &&
+      !isAddingMembers &&
+      group.nonMemberLeaves().length === 0 &&
+      this.watcher.trust.pausedBy(group.row).length === 0
+    )
   }
 
   /** Returns the conversations where encryption was requested but is given up for now. */
   stalledConversations(): ConversationId[] {
-    const isAlone = ([id, group]: [ConversationId, MlsGroupState]) => group.wanted && group.membership !== 'inside' && this.#pendingWork.get(id)?.givenUp
+    const isAlone = ([id, group]: [ConversationId, MlsGroupState]) =>
+      group.wanted && group.membership !== 'inside' && this.#pendingWork.get(id)?.givenUp
     return [...this.#groups].filter(isAlone).map(([id]) => id)
   }
 
-  hasKeys(id: ConversationId): boolean { return this.#groups.get(id)?.membership === 'inside' }
+  hasKeys(id: ConversationId): boolean {
+    return this.#groups.get(id)?.membership === 'inside'
+  }
 
   /** Whether a file must be encrypted. Undefined while the conversation has no keys and allows no plaintext. */
-  encryptsFiles(id: ConversationId): boolean | undefined { return this.hasKeys(id) ? true : this.canSend(id) ? false : undefined }
+  encryptsFiles(id: ConversationId): boolean | undefined {
+    return this.hasKeys(id) ? true : this.canSend(id) ? false : undefined
+  }
 
   /** Encrypts a message; returns undefined if the conversation has no keys. Requires `canSend`. */
   async encrypt(message: OutgoingMessage): Promise<EncryptedPayload | undefined> {
@@ -208,17 +250,31 @@ export class Keys {
     const id = message.conversation
     if (!sealed) return this.#hideUnexpectedPlaintext(message)
     const group = this.#groupForUpdate(id)
-    await group.setPeer(message.peer.kind === 'direct' && message.sender !== this.me.user ? { kind: 'direct', name: message.sender } : message.peer)
+    await group.setPeer(
+      message.peer.kind === 'direct' && message.sender !== this.me.user
+        ? { kind: 'direct', name: message.sender }
+        : message.peer,
+    )
     const isOwn = message.sender === this.me.user && message.device === this.me.device
     // Redelivered messages and this device's own are already stored as plaintext.
-    if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake)) return this.#withoutContent(incoming)
+    if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake))
+      return this.#withoutContent(incoming)
     if (!sealed.handshake) {
-      const { signer, ...opened } = await group.decrypt(message, sealed.epoch, sealed.message ?? new Uint8Array())
+      const { signer, ...opened } = await group.decrypt(
+        message,
+        sealed.epoch,
+        sealed.message ?? new Uint8Array(),
+      )
       if (signer) this.watcher.onMessage(group.row, signer)
       if (group.membership !== 'inside') this.#workFor(id)
       return { ...withoutContent(incoming), ...opened }
     }
-    const result = await group.processHandshake(message, sealed.epoch, sealed.handshake, this.#identity?.packages ?? [])
+    const result = await group.processHandshake(
+      message,
+      sealed.epoch,
+      sealed.handshake,
+      this.#identity?.packages ?? [],
+    )
     const newDevices = group.takeNewDevices()
     this.watcher.onHandshake(group.row)
     if (result === 'welcomed') await this.#currentPackage(now, true)
@@ -230,7 +286,10 @@ export class Keys {
   /** Also lists the devices that this device's own handshake added, in case its response was lost. */
   #withoutContent(message: Message): Message {
     const accepted = this.#groups.get(message.conversation)?.acceptedHandshake
-    const isOwn = message.sealed?.handshake && accepted?.id === message.messageId && message.sender === this.me.user
+    const isOwn =
+      message.sealed?.handshake &&
+      accepted?.id === message.messageId &&
+      message.sender === this.me.user
     return withNewDevices(withoutContent(message), isOwn ? accepted.newDevices : [])
   }
 
@@ -238,9 +297,15 @@ export class Keys {
    * Strips ciphertext from a history page, which is out of order. Whatever is readable is already
    * stored.
    */
-  sanitizeHistory(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? this.#withoutContent(message) : this.#hideUnexpectedPlaintext(message))) }
+  sanitizeHistory(messages: Message[]): Message[] {
+    return messages.map((message) =>
+      message.sealed ? this.#withoutContent(message) : this.#hideUnexpectedPlaintext(message),
+    )
+  }
 
-  #hideUnexpectedPlaintext(message: Message): Message { return hideUnexpectedPlaintext(message, this.#groups.get(message.conversation)?.row) }
+  #hideUnexpectedPlaintext(message: Message): Message {
+    return hideUnexpectedPlaintext(message, this.#groups.get(message.conversation)?.row)
+  }
 
   /** Applies membership changes, and strips the text from edits of encrypted messages. */
   processChanges(changes: Change[]): Change[] {
@@ -248,10 +313,15 @@ export class Keys {
       const { what, conversation, number } = change
       const group = this.#groups.get(conversation)
       if (!group) return change
-      if (what.kind === 'edited' && isEncryptedAt(group.row.note, what.seq)) return { ...change, what: { kind: 'edited', seq: what.seq } }
+      if (what.kind === 'edited' && isEncryptedAt(group.row.note, what.seq))
+        return { ...change, what: { kind: 'edited', seq: what.seq } }
       if (what.kind === 'added' || what.kind === 'removed') {
         const users = what.kind === 'added' ? what.members : [what.member]
-        this.#groupForUpdate(conversation).applyMembershipChange(users, what.kind === 'added', number)
+        this.#groupForUpdate(conversation).applyMembershipChange(
+          users,
+          what.kind === 'added',
+          number,
+        )
         if (what.kind === 'added' && change.by === this.me.user && group.membership === 'inside') {
           for (const user of users) this.#workFor(conversation).usersToAdd.add(user)
         } else if (group.membership === 'inside') {
@@ -262,7 +332,9 @@ export class Keys {
     })
   }
 
-  #groupOfHandshake(id: string): MlsGroupState | undefined { return [...this.#groups.values()].find((group) => group.pendingHandshake?.id === id) }
+  #groupOfHandshake(id: string): MlsGroupState | undefined {
+    return [...this.#groups.values()].find((group) => group.pendingHandshake?.id === id)
+  }
 
   /** Handles a stored message. If it was a pending handshake, returns it as a message. */
   onStored(id: string, seq: number, at: number): Message | undefined {
@@ -274,18 +346,41 @@ export class Keys {
       pending.onHandshakeAccepted(seq)
       this.#workFor(pending.id).complete()
     }
-    const group = [...this.#groups.values()].find(({ acceptedHandshake }) => acceptedHandshake?.id === id)
+    const group = [...this.#groups.values()].find(
+      ({ acceptedHandshake }) => acceptedHandshake?.id === id,
+    )
     if (!group?.peer || !group.acceptedHandshake) return undefined
     this.#groupForUpdate(group.id).recordEncryptedSeq(seq)
     const { epoch, newDevices } = group.acceptedHandshake
-    return withNewDevices({
-      conversation: group.id, seq, sender: this.me.user, device: this.me.device, peer: group.peer, messageId: id, at, text: '', uris: [],
-      replyTo: 0, edits: 0, deleted: false, reactions: [], encryption: epoch === 0 ? 'beginning' : 'keys', chain: '',
-    }, newDevices)
+    return withNewDevices(
+      {
+        conversation: group.id,
+        seq,
+        sender: this.me.user,
+        device: this.me.device,
+        peer: group.peer,
+        messageId: id,
+        at,
+        text: '',
+        uris: [],
+        replyTo: 0,
+        edits: 0,
+        deleted: false,
+        reactions: [],
+        encryption: epoch === 0 ? 'beginning' : 'keys',
+        chain: '',
+      },
+      newDevices,
+    )
   }
 
   /** Handles a message that was refused permanently or because of its keys. */
-  onRefused(id: string, conversation: ConversationId | undefined, { code, expected }: Problem, now: number): void {
+  onRefused(
+    id: string,
+    conversation: ConversationId | undefined,
+    { code, expected }: Problem,
+    now: number,
+  ): void {
     const step = this.#groupOfHandshake(id)
     if (step) {
       const group = this.#groupForUpdate(step.id)
@@ -306,7 +401,10 @@ export class Keys {
   }
 
   /** Returns the next key request that is due, if any. `isBehind`: the conversation has unprocessed messages, which may bring its keys. */
-  async nextRequest(now: number, isBehind = (_: ConversationId) => false): Promise<KeyRequest | undefined> {
+  async nextRequest(
+    now: number,
+    isBehind = (_: ConversationId) => false,
+  ): Promise<KeyRequest | undefined> {
     if (this.isReady && this.#publishing.isDue(now)) {
       const { bytes } = await this.#currentPackage(now)
       if (!this.#identity?.published) {
@@ -317,7 +415,10 @@ export class Keys {
     for (const [id, work] of this.#pendingWork) {
       const group = this.#groups.get(id)
       // Publish first: other members remove a device that joins unpublished.
-      const isEarly = group?.membership === 'outside' ? !this.#identity?.published : group?.membership === 'open' && !this.isReady
+      const isEarly =
+        group?.membership === 'outside'
+          ? !this.#identity?.published
+          : group?.membership === 'open' && !this.isReady
       if (!work.isDue(now) || group?.hasPendingHandshake || isEarly || isBehind(id)) continue
       const request = this.#neededRequest(id, work)
       if (request) {
@@ -332,7 +433,9 @@ export class Keys {
 
   /** Returns when the next request may become due. */
   wakeAt(now: number): number {
-    const waiting = [...this.#pendingWork.values(), this.#publishing].filter((work) => !work.inFlight && work.notBefore > now)
+    const waiting = [...this.#pendingWork.values(), this.#publishing].filter(
+      (work) => !work.inFlight && work.notBefore > now,
+    )
     return Math.min(Infinity, ...waiting.map((work) => work.notBefore))
   }
 
@@ -344,8 +447,16 @@ export class Keys {
     if (membership === 'unknown' || membership === 'outside') return { kind: 'groupInfo', id }
     if (!peer) return undefined
     if (membership === 'open') return group.wanted ? { kind: 'roster', id, peer } : undefined
-    if (!work.needsRekey && work.usersToAdd.size === 0 && group.nonMemberLeaves().length === 0) return undefined
-    return { kind: 'roster', id, peer, ...(group.isSmall ? {} : { of: [...new Set([...work.usersToAdd, ...group.unverifiedUsers()])] }) }
+    if (!work.needsRekey && work.usersToAdd.size === 0 && group.nonMemberLeaves().length === 0)
+      return undefined
+    return {
+      kind: 'roster',
+      id,
+      peer,
+      ...(group.isSmall
+        ? {}
+        : { of: [...new Set([...work.usersToAdd, ...group.unverifiedUsers()])] }),
+    }
   }
 
   /** Computes the external commit that `onResponse` will need, which takes seconds in the largest tree. Other calls need not wait for it. */
@@ -361,13 +472,19 @@ export class Keys {
     if (request.kind === 'publish') {
       if (response.kind === 'unavailable') return this.#publishing.recordFailure(now)
       this.#publishing.recordSuccess()
-      if (this.#identity?.packages.at(-1)?.bytes === request.package) this.#onPublished(this.#identity)
+      if (this.#identity?.packages.at(-1)?.bytes === request.package)
+        this.#onPublished(this.#identity)
       return
     }
     const work = this.#workFor(request.id)
     const group = this.#groupForUpdate(request.id)
     // The response may not reflect membership changes since the request.
-    if (response.kind === 'unavailable' || group.lastChange !== work.changeAtRequest || isRosterIncomplete(request, response, group)) return work.recordFailure(now)
+    if (
+      response.kind === 'unavailable' ||
+      group.lastChange !== work.changeAtRequest ||
+      isRosterIncomplete(request, response, group)
+    )
+      return work.recordFailure(now)
     work.recordSuccess()
     try {
       await this.#handleResponse(request, response, work, now)
@@ -388,21 +505,34 @@ export class Keys {
     for (const id of this.#groups.keys()) if (this.hasKeys(id)) this.#workFor(id).needsRekey = true
   }
 
-  async #handleResponse(request: Exclude<KeyRequest, { kind: 'publish' }>, response: KeyResponse, work: PendingKeyWork, now: number): Promise<void> {
+  async #handleResponse(
+    request: Exclude<KeyRequest, { kind: 'publish' }>,
+    response: KeyResponse,
+    work: PendingKeyWork,
+    now: number,
+  ): Promise<void> {
     const group = this.#groupForUpdate(request.id)
     if (group.hasPendingHandshake) return
     const { membership } = group
-    if (response.kind === 'refused' || (response.kind === 'notEncrypted' && membership === 'outside')) {
+    if (
+      response.kind === 'refused' ||
+      (response.kind === 'notEncrypted' && membership === 'outside')
+    ) {
       work.giveUp(now) // A removed member gets no further updates.
     } else if (response.kind === 'notEncrypted') {
       group.setEncrypted(false)
     } else if (response.kind === 'encrypted' && membership === 'outside') {
-      if (!group.needsReset) await group.join(await this.#currentPackage(now), response.epoch, response.groupInfo)
+      if (!group.needsReset)
+        await group.join(await this.#currentPackage(now), response.epoch, response.groupInfo)
     } else if (response.kind === 'encrypted') {
       group.setEncrypted(true)
       work.waitForWelcome(now) // A Welcome may be in flight.
     } else if (response.kind === 'roster' && request.kind === 'roster') {
-      ensure(response.members.length <= ROSTER_MAX.members && response.packages.length <= ROSTER_MAX.packages, 'have no more devices than a group can')
+      ensure(
+        response.members.length <= ROSTER_MAX.members &&
+          response.packages.length <= ROSTER_MAX.packages,
+        'have no more devices than a group can',
+      )
       const mls = await this.mls()
       // Ignore packages published under another device's name.
       const published = response.packages.flatMap(({ user, device, bytes }) => {
@@ -413,10 +543,17 @@ export class Keys {
       // A device with an unusable package cannot be added; it joins by external commit.
       const read = await Promise.all(published.map(({ bytes }) => mls.verifyPackage(bytes, now)))
       const offers = read.filter((item): item is VerifiedPackage => item !== undefined)
-      const isDue = work.needsRekey || work.usersToAdd.size > 0 || group.unauthorizedLeaves().length > 0
-      if (membership === 'inside' && isDue) await group.commit(await this.#currentPackage(now), offers)
+      const isDue =
+        work.needsRekey || work.usersToAdd.size > 0 || group.unauthorizedLeaves().length > 0
+      if (membership === 'inside' && isDue)
+        await group.commit(await this.#currentPackage(now), offers)
       else if (membership === 'outside') await group.reset(await this.#currentPackage(now), offers)
-      else if (membership === 'open' && group.wanted && !(await group.create(await this.#currentPackage(now), offers))) work.giveUp(now)
+      else if (
+        membership === 'open' &&
+        group.wanted &&
+        !(await group.create(await this.#currentPackage(now), offers))
+      )
+        work.giveUp(now)
     }
   }
 }
@@ -425,25 +562,44 @@ export class Keys {
  * Whether members' devices joined during a request that did not cover their users. The response
  * then cannot distinguish them from unpublished devices.
  */
-function isRosterIncomplete(request: KeyRequest, response: KeyResponse, group: MlsGroupState): boolean {
+function isRosterIncomplete(
+  request: KeyRequest,
+  response: KeyResponse,
+  group: MlsGroupState,
+): boolean {
   if (request.kind !== 'roster' || response.kind !== 'roster' || !request.of) return false
   const { of } = request
-  return group.unverifiedUsers().some((user) => response.members.includes(user) && !of.includes(user))
+  return group
+    .unverifiedUsers()
+    .some((user) => response.members.includes(user) && !of.includes(user))
 }
 
 /** Removes the content of a plaintext message that follows the start of encryption, since only a node can have written it. */
 export function hideUnexpectedPlaintext(message: Message, group: StoredGroup | undefined): Message {
-  const isWrong = !message.deleted && !message.encryption && group && isEncryptedAt(group.note, message.seq)
+  const isWrong =
+    !message.deleted && !message.encryption && group && isEncryptedAt(group.note, message.seq)
   return isWrong ? { ...withoutContent(message), encryption: 'clear' } : message
 }
 
-function withNewDevices(message: Message, newDevices: NewDevice[]): Message { return newDevices.length > 0 ? { ...message, newDevices } : message }
+function withNewDevices(message: Message, newDevices: NewDevice[]): Message {
+  return newDevices.length > 0 ? { ...message, newDevices } : message
+}
 
 /** Returns an encrypted message without content. Its plaintext may already be stored. */
 function withoutContent({ sealed, ...message }: Message): Message {
   return {
-    ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, replyTo: 0, edits: 0, reactions: [],
-    thread: undefined, encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys',
+    ...message,
+    text: '',
+    custom: undefined,
+    system: undefined,
+    uris: [],
+    attachments: undefined,
+    mentions: undefined,
+    replyTo: 0,
+    edits: 0,
+    reactions: [],
+    thread: undefined,
+    encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys',
     deleted: message.deleted && !sealed?.handshake,
   }
 }

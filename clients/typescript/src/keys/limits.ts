@@ -20,7 +20,13 @@ const SECRET_BYTES_MAX = 128
 /** A public key, a hash or a group id. */
 const KEY_BYTES_MAX = 32
 
-const WIRE_FORMAT = { mls_public_message: 1, mls_private_message: 2, mls_welcome: 3, mls_group_info: 4, mls_key_package: 5 }
+const WIRE_FORMAT = {
+  mls_public_message: 1,
+  mls_private_message: 2,
+  mls_welcome: 3,
+  mls_group_info: 4,
+  mls_key_package: 5,
+}
 const NODE = { leaf: 1, parent: 2 }
 const LEAF_SOURCE = { keyPackage: 1, update: 2, commit: 3 }
 const SENDER = { member: 1, newMember: 4 }
@@ -48,7 +54,9 @@ class Reader {
     return taken
   }
 
-  integer(bytes: number): number { return this.take(bytes).reduce((sum, byte) => sum * 256 + byte, 0) }
+  integer(bytes: number): number {
+    return this.take(bytes).reduce((sum, byte) => sum * 256 + byte, 0)
+  }
 
   /** The presence flag of an optional value (2.1.1). */
   isPresent(): boolean {
@@ -74,10 +82,14 @@ class Reader {
     }
   }
 
-  end(): void { ensure(this.rest.length === 0, 'have no trailing bytes') }
+  end(): void {
+    ensure(this.rest.length === 0, 'have no trailing bytes')
+  }
 }
 
-export function isOversized({ commit, welcome, groupInfo }: CommitBundle): boolean { return commit.length + welcome.length + groupInfo.length > HANDSHAKE_BYTES_MAX }
+export function isOversized({ commit, welcome, groupInfo }: CommitBundle): boolean {
+  return commit.length + welcome.length + groupInfo.length > HANDSHAKE_BYTES_MAX
+}
 
 /** Throws `MlsLimitError` unless a handshake is within the limits, as a node requires. */
 export function checkHandshake(handshake: CommitBundle): void {
@@ -89,11 +101,20 @@ export function checkHandshake(handshake: CommitBundle): void {
 
 /** Throws `MlsLimitError` unless `bytes` are one `MLSMessage` of this kind, within the limits. */
 export function checkMessage(bytes: Uint8Array, kind: keyof typeof WIRE_FORMAT): void {
-  ensure(bytes.length <= (kind === 'mls_key_package' ? KEY_PACKAGE_BYTES_MAX : HANDSHAKE_BYTES_MAX), 'not exceed its size limit')
+  ensure(
+    bytes.length <= (kind === 'mls_key_package' ? KEY_PACKAGE_BYTES_MAX : HANDSHAKE_BYTES_MAX),
+    'not exceed its size limit',
+  )
   const reader = new Reader(bytes)
   reader.take(2) // version
   ensure(reader.integer(2) === WIRE_FORMAT[kind], `be of type ${kind}`)
-  const bodies = { mls_public_message: commit, mls_private_message: applicationMessage, mls_welcome: welcome, mls_group_info: groupInfo, mls_key_package: keyPackage }
+  const bodies = {
+    mls_public_message: commit,
+    mls_private_message: applicationMessage,
+    mls_welcome: welcome,
+    mls_group_info: groupInfo,
+    mls_key_package: keyPackage,
+  }
   bodies[kind](reader)
   reader.end()
 }
@@ -146,12 +167,18 @@ function ratchetTree(nodes: Reader): void {
     const isPresent = node.isPresent()
     isMember.push(isPresent && isLeaf)
     if (!isPresent) return
-    ensure(node.integer(1) === (isLeaf ? NODE.leaf : NODE.parent), 'have a tree whose leaves and parents alternate')
+    ensure(
+      node.integer(1) === (isLeaf ? NODE.leaf : NODE.parent),
+      'have a tree whose leaves and parents alternate',
+    )
     if (isLeaf) leafNode(node)
     else parentNode(node, index, unmerged)
   })
   ensure(isMember.at(-1) !== false, 'have a tree that ends with a leaf')
-  ensure(unmerged.every((index) => isMember[index]), 'list no blank leaf as unmerged')
+  ensure(
+    unmerged.every((index) => isMember[index]),
+    'list no blank leaf as unmerged',
+  )
 }
 
 /** Section 7.1. Appends the node indexes of the unmerged leaves to `unmerged`. */
@@ -163,7 +190,10 @@ function parentNode(reader: Reader, index: number, unmerged: number[]): void {
   let lowest = index - reach
   reader.vector().each(LEAVES_MAX, (entry) => {
     const leaf = 2 * entry.integer(4)
-    ensure(lowest <= leaf && leaf <= index + reach, 'list only descendants as unmerged, in ascending order')
+    ensure(
+      lowest <= leaf && leaf <= index + reach,
+      'list only descendants as unmerged, in ascending order',
+    )
     unmerged.push(leaf)
     lowest = leaf + 1
   })
@@ -176,14 +206,20 @@ function leafNode(reader: Reader): void {
   reader.vector(KEY_BYTES_MAX) // signature_key
   ensure(reader.integer(2) === BASIC_CREDENTIAL, 'have only basic credentials')
   reader.vector() // identity
-  for (let list = 0; list < CAPABILITY_LISTS; list++) ensure(reader.vector(2 * LIST_ENTRIES_MAX).rest.length % 2 === 0, 'be well-formed')
+  for (let list = 0; list < CAPABILITY_LISTS; list++)
+    ensure(reader.vector(2 * LIST_ENTRIES_MAX).rest.length % 2 === 0, 'be well-formed')
   const source = reader.integer(1)
-  if (source === LEAF_SOURCE.keyPackage) reader.take(16) // lifetime
-  else if (source === LEAF_SOURCE.commit) reader.vector(KEY_BYTES_MAX) // parent_hash
+  if (source === LEAF_SOURCE.keyPackage)
+    reader.take(16) // lifetime
+  else if (source === LEAF_SOURCE.commit)
+    reader.vector(KEY_BYTES_MAX) // parent_hash
   else ensure(source === LEAF_SOURCE.update, 'be well-formed')
   extensions(reader.vector())
   reader.vector() // signature
-  ensure(before - reader.rest.length <= KEY_PACKAGE_BYTES_MAX, 'have no leaf that is larger than a key package')
+  ensure(
+    before - reader.rest.length <= KEY_PACKAGE_BYTES_MAX,
+    'have no leaf that is larger than a key package',
+  )
 }
 
 /** Section 10. */
@@ -195,7 +231,9 @@ function keyPackage(reader: Reader): void {
   reader.vector() // signature
 }
 
-function leafIndex(reader: Reader): void { ensure(reader.integer(4) < LEAVES_MAX, 'name no leaf beyond the largest tree') }
+function leafIndex(reader: Reader): void {
+  ensure(reader.integer(4) < LEAVES_MAX, 'name no leaf beyond the largest tree')
+}
 
 /** Sections 6.2 and 12.4. */
 function commit(reader: Reader): void {
@@ -224,7 +262,8 @@ function proposal(reader: Reader, sender: number): void {
   const type = reader.integer(2)
   if (type === PROPOSAL.remove) leafIndex(reader)
   else if (type === PROPOSAL.add && sender === SENDER.member) keyPackage(reader)
-  else if (type === PROPOSAL.externalInit && sender === SENDER.newMember) reader.vector(KEY_BYTES_MAX)
+  else if (type === PROPOSAL.externalInit && sender === SENDER.newMember)
+    reader.vector(KEY_BYTES_MAX)
   else ensure(false, 'only add devices, remove devices or join')
 }
 

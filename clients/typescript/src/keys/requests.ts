@@ -14,7 +14,9 @@ export type KeyRequest =
   | { kind: 'roster'; id: ConversationId; peer: Peer; of?: string[] }
 
 /** A key package with the device that published it, which may differ from the one it names. */
-export interface PublishedPackage extends DeviceIdentity { bytes: Uint8Array }
+export interface PublishedPackage extends DeviceIdentity {
+  bytes: Uint8Array
+}
 
 export type KeyResponse =
   | { kind: 'published' }
@@ -53,16 +55,36 @@ export class PendingKeyWork {
   #attempts = 0
 
   /** Delays the next request, which a Welcome may make unnecessary. */
-  waitForWelcome(now: number): void { this.notBefore = Math.max(this.notBefore, now + WELCOME_TIMEOUT_MS); this.givenUp = false }
-  isDue(now: number): boolean { return !this.inFlight && !this.isDormant && this.notBefore <= now }
-  giveUp(now: number): void { this.givenUp = true; this.notBefore = now + REFUSED_RETRY_DELAY_MS }
-  retryNow(): void { this.givenUp = false; this.notBefore = 0 }
-  recordSuccess(): void { this.inFlight = false; this.#attempts = 0 }
+  waitForWelcome(now: number): void {
+    this.notBefore = Math.max(this.notBefore, now + WELCOME_TIMEOUT_MS)
+    this.givenUp = false
+  }
+  isDue(now: number): boolean {
+    return !this.inFlight && !this.isDormant && this.notBefore <= now
+  }
+  giveUp(now: number): void {
+    this.givenUp = true
+    this.notBefore = now + REFUSED_RETRY_DELAY_MS
+  }
+  retryNow(): void {
+    this.givenUp = false
+    this.notBefore = 0
+  }
+  recordSuccess(): void {
+    this.inFlight = false
+    this.#attempts = 0
+  }
   recordFailure(now: number): void {
     this.inFlight = false
-    this.notBefore = now + Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** Math.min(16, this.#attempts))
+    this.notBefore =
+      now + Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** Math.min(16, this.#attempts))
     this.#attempts += 1
   }
   /** Called when the handshake was accepted. */
-  complete(): void { this.needsRekey = false; this.usersToAdd.clear(); this.givenUp = false; this.notBefore = 0 }
+  complete(): void {
+    this.needsRekey = false
+    this.usersToAdd.clear()
+    this.givenUp = false
+    this.notBefore = 0
+  }
 }

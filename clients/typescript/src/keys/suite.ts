@@ -20,9 +20,21 @@ const KEY_BYTES = 32
 
 const copy = (bytes: Uint8Array): Uint8Array<ArrayBuffer> => bytes.slice()
 
-async function aes(key: Uint8Array, nonce: Uint8Array, aad: Uint8Array, bytes: Uint8Array, operation: 'encrypt' | 'decrypt'): Promise<Uint8Array> {
+async function aes(
+  key: Uint8Array,
+  nonce: Uint8Array,
+  aad: Uint8Array,
+  bytes: Uint8Array,
+  operation: 'encrypt' | 'decrypt',
+): Promise<Uint8Array> {
   const cryptoKey = await crypto.subtle.importKey('raw', copy(key), 'AES-GCM', false, [operation])
-  return new Uint8Array(await crypto.subtle[operation]({ name: 'AES-GCM', iv: copy(nonce), additionalData: copy(aad) }, cryptoKey, copy(bytes)))
+  return new Uint8Array(
+    await crypto.subtle[operation](
+      { name: 'AES-GCM', iv: copy(nonce), additionalData: copy(aad) },
+      cryptoKey,
+      copy(bytes),
+    ),
+  )
 }
 
 const HASHES_PER_TASK = 512
@@ -30,7 +42,8 @@ let hashCount = 0
 
 /** Lets the event loop run while a large tree is hashed. It waits for WebCrypto, because hidden tabs throttle timers. */
 async function paced(hash: Uint8Array): Promise<Uint8Array> {
-  if (++hashCount % HASHES_PER_TASK === 0) await crypto.subtle.generateKey({ name: 'AES-GCM', length: 128 }, false, ['encrypt'])
+  if (++hashCount % HASHES_PER_TASK === 0)
+    await crypto.subtle.generateKey({ name: 'AES-GCM', length: 128 }, false, ['encrypt'])
   return hash
 }
 
@@ -38,7 +51,9 @@ async function paced(hash: Uint8Array): Promise<Uint8Array> {
 const verifyKeys = new WeakMap<Uint8Array, CryptoKey>()
 
 async function importVerifyKey(key: Uint8Array): Promise<CryptoKey> {
-  const imported = verifyKeys.get(key) ?? await crypto.subtle.importKey('raw', copy(key), 'Ed25519', false, ['verify'])
+  const imported =
+    verifyKeys.get(key) ??
+    (await crypto.subtle.importKey('raw', copy(key), 'Ed25519', false, ['verify']))
   verifyKeys.set(key, imported)
   return imported
 }
@@ -50,11 +65,16 @@ const hpke = makeGenericHpke(
     encrypt: (key, nonce, aad, plain) => aes(key, nonce, aad, plain, 'encrypt'),
     decrypt: (key, nonce, aad, ciphertext) => aes(key, nonce, aad, ciphertext, 'decrypt'),
   },
-  new CipherSuite({ kem: new DhkemX25519HkdfSha256(), kdf: new HkdfSha256(), aead: new Aes128Gcm() }),
+  new CipherSuite({
+    kem: new DhkemX25519HkdfSha256(),
+    kdf: new HkdfSha256(),
+    aead: new Aes128Gcm(),
+  }),
 ) as unknown as CiphersuiteImpl['hpke']
 
 export const suite: CiphersuiteImpl = {
-  name: CIPHER_SUITE, hpke,
+  name: CIPHER_SUITE,
+  hpke,
   // Tree validation and key derivation hash many small inputs, for which WebCrypto's call overhead dominates.
   hash: {
     digest: (data) => paced(sha256(data)),
@@ -67,11 +87,25 @@ export const suite: CiphersuiteImpl = {
     expand: (secret, info, length) => paced(expand(sha256, secret, info, length)),
   },
   signature: {
-    sign: async (key, message) => new Uint8Array(await crypto.subtle.sign('Ed25519', await crypto.subtle.importKey('pkcs8', copy(key), 'Ed25519', false, ['sign']), copy(message))),
-    verify: async (key, message, signature) => crypto.subtle.verify('Ed25519', await importVerifyKey(key), copy(signature), copy(message)),
+    sign: async (key, message) =>
+      new Uint8Array(
+        await crypto.subtle.sign(
+          'Ed25519',
+          await crypto.subtle.importKey('pkcs8', copy(key), 'Ed25519', false, ['sign']),
+          copy(message),
+        ),
+      ),
+    verify: async (key, message, signature) =>
+      crypto.subtle.verify('Ed25519', await importVerifyKey(key), copy(signature), copy(message)),
     async keygen() {
-      const pair = (await crypto.subtle.generateKey('Ed25519', true, ['sign', 'verify'])) as CryptoKeyPair
-      const [publicKey, signKey] = await Promise.all([crypto.subtle.exportKey('raw', pair.publicKey), crypto.subtle.exportKey('pkcs8', pair.privateKey)])
+      const pair = (await crypto.subtle.generateKey('Ed25519', true, [
+        'sign',
+        'verify',
+      ])) as CryptoKeyPair
+      const [publicKey, signKey] = await Promise.all([
+        crypto.subtle.exportKey('raw', pair.publicKey),
+        crypto.subtle.exportKey('pkcs8', pair.privateKey),
+      ])
       return { publicKey: new Uint8Array(publicKey), signKey: new Uint8Array(signKey) }
     },
   },
@@ -80,12 +114,23 @@ export const suite: CiphersuiteImpl = {
 
 /** Adds the length prefix. Use only to create a GroupInfo. */
 export const groupInfoSuite: CiphersuiteImpl = {
-  ...suite, hpke: { ...hpke, exportPublicKey: async (key) => Uint8Array.of(KEY_BYTES, ...(await hpke.exportPublicKey(key))) },
+  ...suite,
+  hpke: {
+    ...hpke,
+    exportPublicKey: async (key) => Uint8Array.of(KEY_BYTES, ...(await hpke.exportPublicKey(key))),
+  },
 }
 
 /** Strips the length prefix. Use only to join by external commit. */
 export const externalJoinSuite: CiphersuiteImpl = {
-  ...suite, hpke: { ...hpke, importPublicKey: (key) => hpke.importPublicKey(key.length === KEY_BYTES + 1 && key[0] === KEY_BYTES ? key.slice(1) : key) },
+  ...suite,
+  hpke: {
+    ...hpke,
+    importPublicKey: (key) =>
+      hpke.importPublicKey(
+        key.length === KEY_BYTES + 1 && key[0] === KEY_BYTES ? key.slice(1) : key,
+      ),
+  },
 }
 
 /** Checks the limits on the encrypted GroupInfo before the library decodes it. Use only to join by a Welcome. */

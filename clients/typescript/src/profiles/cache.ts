@@ -37,9 +37,17 @@ interface Entry {
   revision: number
 }
 
-const INITIAL = { profile: undefined, fetchedAt: 0, maxAge: MAX_AGE_MS.subscribed, retryAt: 0, isLoaded: false }
+const INITIAL = {
+  profile: undefined,
+  fetchedAt: 0,
+  maxAge: MAX_AGE_MS.subscribed,
+  retryAt: 0,
+  isLoaded: false,
+}
 
-function dueAt({ fetchedAt, maxAge, retryAt }: Entry): number { return Math.max(fetchedAt && fetchedAt + maxAge, retryAt) }
+function dueAt({ fetchedAt, maxAge, retryAt }: Entry): number {
+  return Math.max(fetchedAt && fetchedAt + maxAge, retryAt)
+}
 
 export class ProfileCache {
   readonly #entries = new Map<string, Entry>()
@@ -59,7 +67,9 @@ export class ProfileCache {
         entry.maxAge = Math.min(entry.maxAge, MAX_AGE_MS.subscribed)
         if (entry.isLoaded) this.#schedule(0)
         else this.#load(entry)
-        return () => { if (entry.listeners.delete(subscription)) this.#schedule(0) }
+        return () => {
+          if (entry.listeners.delete(subscription)) this.#schedule(0)
+        }
       },
     }
   }
@@ -74,7 +84,11 @@ export class ProfileCache {
 
   /** Records profiles that another request of `me` returned. */
   async put(me: string, profiles: User[]): Promise<void> {
-    if (me === this.source.me()) await this.#save(me, profiles.map((profile) => ({ userId: profile.userId, profile, fetchedAt: Date.now() })))
+    if (me === this.source.me())
+      await this.#save(
+        me,
+        profiles.map((profile) => ({ userId: profile.userId, profile, fetchedAt: Date.now() })),
+      )
   }
 
   /** Reads a profile from the storage again, after another tab changed it. */
@@ -122,7 +136,9 @@ export class ProfileCache {
     const [entries, me] = [[...this.#unloaded], this.source.me()]
     this.#unloaded.clear()
     if (!me) return
-    const rows = await this.source.store.get(entries.map(({ userId }) => userId)).catch((error: unknown) => this.source.report(error))
+    const rows = await this.source.store
+      .get(entries.map(({ userId }) => userId))
+      .catch((error: unknown) => this.source.report(error))
     if (me !== this.source.me()) return
     for (const [at, entry] of entries.entries()) {
       const row = rows?.[at]
@@ -136,7 +152,8 @@ export class ProfileCache {
 
   #schedule(delay: number): void {
     clearTimeout(this.#timer)
-    if (!this.#isFetching && delay !== Infinity && this.source.me()) this.#timer = setTimeout(() => void this.#fetchDue(), delay)
+    if (!this.#isFetching && delay !== Infinity && this.source.me())
+      this.#timer = setTimeout(() => void this.#fetchDue(), delay)
   }
 
   /** Fetches the observed profiles that are due, unknown ones first, and then sleeps until the next one is. */
@@ -144,12 +161,17 @@ export class ProfileCache {
     this.#isFetching = true
     let wakeAt = Infinity
     for (let me = this.source.me(); me; me = this.source.me()) {
-      const observed = [...this.#entries.values()].filter(({ isLoaded, listeners }) => isLoaded && listeners.size > 0)
+      const observed = [...this.#entries.values()].filter(
+        ({ isLoaded, listeners }) => isLoaded && listeners.size > 0,
+      )
       const next = observed.sort((a, b) => dueAt(a) - dueAt(b)).slice(0, REQUESTS_MAX)
       const now = Date.now()
       wakeAt = next[0] ? Math.max(dueAt(next[0]), this.#pausedUntil) : Infinity
       if (wakeAt > now) break
-      await this.#fetchBatch(me, next.filter((entry) => dueAt(entry) <= now))
+      await this.#fetchBatch(
+        me,
+        next.filter((entry) => dueAt(entry) <= now),
+      )
     }
     this.#isFetching = false
     this.#schedule(wakeAt - Date.now())
@@ -158,8 +180,11 @@ export class ProfileCache {
   async #fetchBatch(me: string, entries: Entry[]): Promise<void> {
     const revisions = entries.map(({ revision }) => revision)
     const rows = await Promise.all(entries.map((entry) => this.#fetchOne(entry)))
-    if (rows.every((row) => !row)) this.#pausedUntil = Math.max(this.#pausedUntil, Date.now() + PAUSE_MS)
-    const current = rows.flatMap((row, at) => (row && entries[at]!.revision === revisions[at] ? row : []))
+    if (rows.every((row) => !row))
+      this.#pausedUntil = Math.max(this.#pausedUntil, Date.now() + PAUSE_MS)
+    const current = rows.flatMap((row, at) =>
+      row && entries[at]!.revision === revisions[at] ? row : [],
+    )
     if (me === this.source.me()) await this.#save(me, current)
   }
 
@@ -170,8 +195,10 @@ export class ProfileCache {
       return { userId, profile: await this.source.fetch(userId), fetchedAt: Date.now() }
     } catch (error) {
       const problem = error instanceof SynodError ? error.problem : undefined
-      if (problem?.code === 'no_such_user') return { userId, profile: undefined, fetchedAt: Date.now() }
-      if (problem?.code === 'rate_limited') this.#pausedUntil = Date.now() + Math.max(PAUSE_MS, problem.retryAfter)
+      if (problem?.code === 'no_such_user')
+        return { userId, profile: undefined, fetchedAt: Date.now() }
+      if (problem?.code === 'rate_limited')
+        this.#pausedUntil = Date.now() + Math.max(PAUSE_MS, problem.retryAfter)
       entry.retryAt = Date.now() + RETRY_DELAY_MS
       return undefined
     }
@@ -180,9 +207,16 @@ export class ProfileCache {
   async #save(me: string, rows: ProfileRow[]): Promise<void> {
     if (rows.length === 0) return
     // The write starts first, so that it precedes the write of an avatar that a listener downloads.
-    const written = this.source.store.put(me, rows).catch((error: unknown) => this.source.report(error))
+    const written = this.source.store
+      .put(me, rows)
+      .catch((error: unknown) => this.source.report(error))
     for (const { userId, profile, fetchedAt } of rows) {
-      const entry = Object.assign(this.#entry(userId), { fetchedAt, maxAge: MAX_AGE_MS.observed, retryAt: 0, isLoaded: true })
+      const entry = Object.assign(this.#entry(userId), {
+        fetchedAt,
+        maxAge: MAX_AGE_MS.observed,
+        retryAt: 0,
+        isLoaded: true,
+      })
       this.#publish(entry, profile)
     }
     await written
@@ -194,7 +228,11 @@ export class ProfileCache {
     entry.profile = shareUnchanged(previous, profile)
     if (entry.profile === previous) return
     for (const { listener } of [...entry.listeners]) {
-      try { listener(entry.profile) } catch (error) { this.source.report(error) }
+      try {
+        listener(entry.profile)
+      } catch (error) {
+        this.source.report(error)
+      }
     }
   }
 }

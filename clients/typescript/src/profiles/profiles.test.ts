@@ -12,7 +12,14 @@ import { PROFILES_MAX } from './store.js'
 const LATENCY_MS = 10
 const OFFLINE = localProblem('unavailable', '', { retryable: true })
 let store: Store
-let cluster: { me: string | undefined; users: Map<string, User>; requests: string[]; running: number; mostRunning: number; problem?: Problem }
+let cluster: {
+  me: string | undefined
+  users: Map<string, User>
+  requests: string[]
+  running: number
+  mostRunning: number
+  problem?: Problem
+}
 
 beforeEach(async () => {
   vi.useFakeTimers()
@@ -20,9 +27,12 @@ beforeEach(async () => {
   await store.signIn({ user: 'anna', device: '1', access: '', refresh: '', renewAt: 0 })
   cluster = { me: 'anna', users: new Map(), requests: [], running: 0, mostRunning: 0 }
 })
-afterEach(() => { vi.useRealTimers() })
+afterEach(() => {
+  vi.useRealTimers()
+})
 
-const rename = (userId: string, displayName: string, avatar?: string) => cluster.users.set(userId, { userId, displayName, avatar })
+const rename = (userId: string, displayName: string, avatar?: string) =>
+  cluster.users.set(userId, { userId, displayName, avatar })
 const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms)
 
 /** Answers with the state at the start of the request. */
@@ -38,13 +48,31 @@ async function fetchUser(userId: string): Promise<User> {
 
 /** Starts a client on the shared store. */
 function open() {
-  const cache = new ProfileCache({ store: store.profiles, me: () => cluster.me, fetch: fetchUser, report: (error) => { throw error } })
-  const download = vi.fn(async (path: string) => new Blob([cluster.users.get(path.split('/')[3]!)!.avatar!]))
+  const cache = new ProfileCache({
+    store: store.profiles,
+    me: () => cluster.me,
+    fetch: fetchUser,
+    report: (error) => {
+      throw error
+    },
+  })
+  const download = vi.fn(
+    async (path: string) => new Blob([cluster.users.get(path.split('/')[3]!)!.avatar!]),
+  )
   const rest = { call: vi.fn(), download, putBlob: vi.fn() }
-  const profiles = new Profiles({ cache, store: store.profiles, rest, requireUser: () => 'anna', onChanged() {} })
+  const profiles = new Profiles({
+    cache,
+    store: store.profiles,
+    rest,
+    requireUser: () => 'anna',
+    onChanged() {},
+  })
   const watch = (userId: string) => {
     const names: (string | undefined)[] = []
-    return { names, stop: profiles.observe(userId).subscribe((profile) => names.push(profile?.displayName)) }
+    return {
+      names,
+      stop: profiles.observe(userId).subscribe((profile) => names.push(profile?.displayName)),
+    }
   }
   return { cache, profiles, rest, watch }
 }
@@ -55,7 +83,9 @@ test('each of 1,000 observed profiles is fetched once, a few at a time', async (
   for (const id of ids) rename(id, id.toUpperCase())
   const watchers = [...ids, ...ids].map(watch)
   await pass(1_000 * LATENCY_MS)
-  expect(watchers.map(({ names }) => names)).toEqual([...ids, ...ids].map((id) => [id.toUpperCase()]))
+  expect(watchers.map(({ names }) => names)).toEqual(
+    [...ids, ...ids].map((id) => [id.toUpperCase()]),
+  )
   expect([cluster.requests.length, cluster.mostRunning]).toEqual([1_000, REQUESTS_MAX])
 })
 
@@ -84,7 +114,10 @@ test('a profile is refreshed by age, and many messages cause one request', async
   const { names } = watch('ben')
   await pass(100)
   rename('ben', 'Benjamin')
-  for (let count = 0; count < 50; count += 1) { cache.expire('ben'); await pass(100) }
+  for (let count = 0; count < 50; count += 1) {
+    cache.expire('ben')
+    await pass(100)
+  }
   await pass(60_000)
   expect([names, cluster.requests.length]).toEqual([['Ben', 'Benjamin'], 2])
   cluster.users.delete('ben')
@@ -125,7 +158,11 @@ test('nothing is kept of a response that arrives after signing out', async () =>
   cluster.me = undefined
   cache.reset()
   await pass(100)
-  expect([names, await store.profiles.get(['ben']), vi.getTimerCount()]).toEqual([[], [undefined], 0])
+  expect([names, await store.profiles.get(['ben']), vi.getTimerCount()]).toEqual([
+    [],
+    [undefined],
+    0,
+  ])
 })
 
 test('each version of an avatar is downloaded once', async () => {
@@ -137,10 +174,22 @@ test('each version of an avatar is downloaded once', async () => {
   }
   expect(await profiles.avatar({ userId: 'ben' })).toBeUndefined()
   expect(rest.download).toHaveBeenCalledTimes(2)
-  await expect(profiles.setAvatar(new Blob([new Uint8Array(AVATAR_BYTES_MAX + 1)]))).rejects.toMatchObject({ field: 'image' })
+  await expect(
+    profiles.setAvatar(new Blob([new Uint8Array(AVATAR_BYTES_MAX + 1)])),
+  ).rejects.toMatchObject({ field: 'image' })
 })
 
 test('the least recently fetched profiles are evicted', async () => {
-  await store.profiles.put('anna', Array.from({ length: PROFILES_MAX + 1 }, (_, at) => ({ userId: `user${at}`, profile: undefined, fetchedAt: at })))
-  expect((await store.profiles.get(['user0', 'user1'])).map((row) => row?.userId)).toEqual([undefined, 'user1'])
+  await store.profiles.put(
+    'anna',
+    Array.from({ length: PROFILES_MAX + 1 }, (_, at) => ({
+      userId: `user${at}`,
+      profile: undefined,
+      fetchedAt: at,
+    })),
+  )
+  expect((await store.profiles.get(['user0', 'user1'])).map((row) => row?.userId)).toEqual([
+    undefined,
+    'user1',
+  ])
 })

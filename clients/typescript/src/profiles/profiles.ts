@@ -36,20 +36,28 @@ export interface ProfilesHost {
 export class Profiles {
   readonly #host: ProfilesHost
   /** The last download of each of the queues that run in parallel. */
-  readonly #queues: Promise<unknown>[] = Array.from({ length: REQUESTS_MAX }, () => Promise.resolve())
+  readonly #queues: Promise<unknown>[] = Array.from({ length: REQUESTS_MAX }, () =>
+    Promise.resolve(),
+  )
 
   /** @internal */
-  constructor(host: ProfilesHost) { this.#host = host }
+  constructor(host: ProfilesHost) {
+    this.#host = host
+  }
 
   /**
    * Returns a user's profile, which is undefined until it is known and if there is no such user. While
    * subscribed to, it is read from the storage and then fetched: every 15 minutes, and soon after a
    * message of that user. At most four requests run at a time, however many profiles are observed.
    */
-  observe(userId: string): Observable<User | undefined> { return this.#host.cache.observe(userId) }
+  observe(userId: string): Observable<User | undefined> {
+    return this.#host.cache.observe(userId)
+  }
 
   /** Fetches an observed profile again, within ten seconds. Call it when a user is shown prominently. */
-  refresh(userId: string): void { this.#host.cache.expire(userId) }
+  refresh(userId: string): void {
+    this.#host.cache.expire(userId)
+  }
 
   /** Returns the image of a profile's `avatar`; undefined without one. Each version is downloaded once, and stored. */
   async avatar({ userId, avatar }: Pick<User, 'userId' | 'avatar'>): Promise<Blob | undefined> {
@@ -68,13 +76,16 @@ export class Profiles {
   /** Sets this user's display name; an empty one removes it. Rejects with `too_large` above 256 bytes. */
   async setDisplayName(displayName: string): Promise<void> {
     if (typeof displayName !== 'string') throw invalid('displayName', 'must be a string')
-    await this.#changeOwn(() => this.#host.rest.call('PUT', '/v1/users/me/profile', { displayName }))
+    await this.#changeOwn(() =>
+      this.#host.rest.call('PUT', '/v1/users/me/profile', { displayName }),
+    )
   }
 
   /** Sets this user's avatar to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null` removes it. */
   async setAvatar(image: Blob | null): Promise<void> {
     const [{ rest }, path] = [this.#host, '/v1/users/me/avatar']
-    if (image !== null && !(image?.size <= AVATAR_BYTES_MAX)) throw invalid('image', 'must be a Blob of at most 64 KiB, or null')
+    if (image !== null && !(image?.size <= AVATAR_BYTES_MAX))
+      throw invalid('image', 'must be a Blob of at most 64 KiB, or null')
     await this.#changeOwn(() => (image ? rest.putBlob(path, image) : rest.call('DELETE', path)))
   }
 
@@ -84,8 +95,12 @@ export class Profiles {
    */
   async findUsers(query: string, { limit = 20 }: { limit?: number } = {}): Promise<FoundUsers> {
     const me = this.#host.requireUser()
-    if (typeof query !== 'string' || !query.trim()) throw invalid('query', 'must be a string that is not empty')
-    const found = await this.#host.rest.call<FoundUsers>('GET', `/v1/users?${new URLSearchParams({ query, limit: String(limit) })}`)
+    if (typeof query !== 'string' || !query.trim())
+      throw invalid('query', 'must be a string that is not empty')
+    const found = await this.#host.rest.call<FoundUsers>(
+      'GET',
+      `/v1/users?${new URLSearchParams({ query, limit: String(limit) })}`,
+    )
     await this.#host.cache.put(me, found.users)
     return found
   }
@@ -95,7 +110,9 @@ export class Profiles {
     const me = this.#host.requireUser()
     await change()
     // The cluster normalises a name, so the profile is read back. The change stands if that fails.
-    const profile = await rest.call<User>('GET', `/v1/users/${pathSegment('userId', me)}`).catch(() => undefined)
+    const profile = await rest
+      .call<User>('GET', `/v1/users/${pathSegment('userId', me)}`)
+      .catch(() => undefined)
     if (!profile) return cache.expire(me)
     await cache.put(me, [profile])
     this.#host.onChanged(me)

@@ -18,7 +18,9 @@ export const PROFILES_MAX = 2_000
 const EVICTION_INTERVAL = 200
 
 /** A response can arrive after its user signed out, and must then leave no trace. */
-async function isSignedIn(tx: Tables, me: string): Promise<boolean> { return (await tx.meta.get('session'))?.user === me }
+async function isSignedIn(tx: Tables, me: string): Promise<boolean> {
+  return (await tx.meta.get('session'))?.user === me
+}
 
 export class ProfileStore {
   #untilEviction = 0
@@ -35,7 +37,10 @@ export class ProfileStore {
       if (!(await isSignedIn(tx, me))) return
       for (const row of rows) {
         const old = await tx.profiles.get(row.userId)
-        await tx.profiles.put({ ...row, image: old?.profile?.avatar === row.profile?.avatar ? old?.image : undefined })
+        await tx.profiles.put({
+          ...row,
+          image: old?.profile?.avatar === row.profile?.avatar ? old?.image : undefined,
+        })
       }
       this.#untilEviction -= rows.length
       if (this.#untilEviction > 0) return

@@ -42,17 +42,28 @@ export const FILE_URI = `/asset/${'0f'.repeat(16)}`
 export const idOf = (peer: Peer) => deriveConversationId('anna', peer)
 
 export function mapStore(items: Map<string, string>): KeyValueStore {
-  return { getAllKeys: () => [...items.keys()], getItem: (key) => items.get(key), setItem: (key, value) => items.set(key, value), removeItem: (key) => items.delete(key) }
+  return {
+    getAllKeys: () => [...items.keys()],
+    getItem: (key) => items.get(key),
+    setItem: (key, value) => items.set(key, value),
+    removeItem: (key) => items.delete(key),
+  }
 }
 
 /** Writes what JSON lacks as `{ $: type, value }`. */
 async function toPlain(value: unknown): Promise<unknown> {
   if (value === undefined) return { $: 'undefined' }
   if (typeof value === 'bigint') return { $: 'bigint', value: String(value) }
-  if (typeof value === 'number' && !Number.isFinite(value)) return { $: 'number', value: String(value) }
+  if (typeof value === 'number' && !Number.isFinite(value))
+    return { $: 'number', value: String(value) }
   if (typeof value !== 'object' || value === null) return value
-  if (value instanceof Uint8Array) return { $: 'bytes', value: Buffer.from(value).toString('base64') }
-  if (value instanceof Blob) return { $: 'blob', value: [await toPlain(new Uint8Array(await value.arrayBuffer())), value.type] }
+  if (value instanceof Uint8Array)
+    return { $: 'bytes', value: Buffer.from(value).toString('base64') }
+  if (value instanceof Blob)
+    return {
+      $: 'blob',
+      value: [await toPlain(new Uint8Array(await value.arrayBuffer())), value.type],
+    }
   if (value instanceof Map) return { $: 'map', value: await toPlain([...value]) }
   if (Array.isArray(value)) return Promise.all(Array.from(value, toPlain))
   expect(Object.prototype.toString.call(value)).toBe('[object Object]')
@@ -62,25 +73,39 @@ async function toPlain(value: unknown): Promise<unknown> {
 function fromPlain(plain: unknown): unknown {
   if (typeof plain !== 'object' || plain === null) return plain
   if (Array.isArray(plain)) return plain.map(fromPlain)
-  if (!('$' in plain)) return Object.fromEntries(fromPlain(Object.entries(plain)) as [string, unknown][])
+  if (!('$' in plain))
+    return Object.fromEntries(fromPlain(Object.entries(plain)) as [string, unknown][])
   const value = fromPlain((plain as { value?: unknown }).value) as never
   switch (plain.$) {
-    case 'undefined': return undefined
-    case 'bigint': return BigInt(value)
-    case 'number': return Number(value)
-    case 'bytes': return new Uint8Array(Buffer.from(value, 'base64'))
-    case 'blob': return new Blob([value[0]], { type: value[1] })
-    case 'map': return new Map(value)
-    default: throw new Error(`the fixture has the unknown type ${plain.$}`)
+    case 'undefined':
+      return undefined
+    case 'bigint':
+      return BigInt(value)
+    case 'number':
+      return Number(value)
+    case 'bytes':
+      return new Uint8Array(Buffer.from(value, 'base64'))
+    case 'blob':
+      return new Blob([value[0]], { type: value[1] })
+    case 'map':
+      return new Map(value)
+    default:
+      throw new Error(`the fixture has the unknown type ${plain.$}`)
   }
 }
 
-export function parseFixture(text: string): Fixture { return fromPlain(JSON.parse(text)) as Fixture }
+export function parseFixture(text: string): Fixture {
+  return fromPlain(JSON.parse(text)) as Fixture
+}
 
 /** Gives each row its own line. */
 function format(plain: unknown, depth = 0): string {
-  if (depth === 4 || typeof plain !== 'object' || plain === null || Array.isArray(plain)) return JSON.stringify(plain)
-  const lines = Object.entries(plain).map(([key, value]) => `${'  '.repeat(depth + 1)}${JSON.stringify(key)}: ${format(value, depth + 1)}`)
+  if (depth === 4 || typeof plain !== 'object' || plain === null || Array.isArray(plain))
+    return JSON.stringify(plain)
+  const lines = Object.entries(plain).map(
+    ([key, value]) =>
+      `${'  '.repeat(depth + 1)}${JSON.stringify(key)}: ${format(value, depth + 1)}`,
+  )
   return `{\n${lines.join(',\n')}\n${'  '.repeat(depth)}}`
 }
 
@@ -94,13 +119,23 @@ export async function writeFixture(node: FakeNode): Promise<string> {
   undelivered.push(...(await inviteToGroup(node.log)))
   storage.close()
   const indexedDb = await dumpDatabase('freeze')
-  for (const table of TABLES) expect(indexedDb.stores[table], `the scenario must fill the table ${table}`).not.toEqual({})
-  const fixture: Fixture = { writtenAt: Date.now(), ...secrets, undelivered, indexedDb, keyValue: await copyToKeyValue(indexedDb.stores) }
+  for (const table of TABLES)
+    expect(indexedDb.stores[table], `the scenario must fill the table ${table}`).not.toEqual({})
+  const fixture: Fixture = {
+    writtenAt: Date.now(),
+    ...secrets,
+    undelivered,
+    indexedDb,
+    keyValue: await copyToKeyValue(indexedDb.stores),
+  }
   return `${format(await toPlain(fixture))}\n`
 }
 
 /** Runs whole clients, so that the keys are those of a real conversation. */
-async function writeEncrypted(node: FakeNode, storage: ClientStorage): Promise<Pick<Fixture, 'recoveryKey' | 'safetyNumber' | 'undelivered'>> {
+async function writeEncrypted(
+  node: FakeNode,
+  storage: ClientStorage,
+): Promise<Pick<Fixture, 'recoveryKey' | 'safetyNumber' | 'undelivered'>> {
   const eventually = <T>(read: () => T) => expect.poll(read, { timeout: 40_000, interval: 20 })
   const clients: Client[] = []
   const signIn = async (user: string, storage = memoryStorage()) => {
@@ -116,11 +151,16 @@ async function writeEncrypted(node: FakeNode, storage: ClientStorage): Promise<P
   const anna = await signIn('anna', storage)
   const view = () => anna.timeline(BEN).load()
   await eventually(async () => (await ben.timeline(toAnna).load()).conversation.last).toBe(3)
-  await eventually(async () => (await view()).messages.map(({ encryption }) => encryption)).toContain('before')
+  await eventually(async () =>
+    (await view()).messages.map(({ encryption }) => encryption),
+  ).toContain('before')
   const own = await anna.send(BEN, 'draft', { custom: { order: 1 } })
   await anna.edit(own, 'final')
   await ben.send(toAnna, 'reply', { thread: own.seq })
-  await eventually(async () => (await ben.timeline(toAnna).load()).messages.find(({ seq }) => seq === own.seq)?.text).toBe('final')
+  await eventually(
+    async () =>
+      (await ben.timeline(toAnna).load()).messages.find(({ seq }) => seq === own.seq)?.text,
+  ).toBe('final')
   await ben.react(own, '👍')
   await eventually(async () => (await view()).conversation.last).toBe(node.log.messages.length)
   const safetyNumber = (await anna.safetyNumber(BEN))!
@@ -142,33 +182,102 @@ async function writeUnencrypted(store: Store): Promise<void> {
   const [conversation, at, { device }] = [idOf(TEAM), Date.now(), (await store.session())!]
   const record = (...entries: StoreRecord[]) => store.record(entries, 'anna', device)
   const message = (seq: number, rest: Partial<Message>): Message => ({
-    conversation, seq, sender: 'carl', peer: TEAM, messageId: `m${seq}`, at, text: '', uris: [], replyTo: 0, edits: 0, deleted: false, reactions: [], chain: `c${seq}`, ...rest,
+    conversation,
+    seq,
+    sender: 'carl',
+    peer: TEAM,
+    messageId: `m${seq}`,
+    at,
+    text: '',
+    uris: [],
+    replyTo: 0,
+    edits: 0,
+    deleted: false,
+    reactions: [],
+    chain: `c${seq}`,
+    ...rest,
   })
   const whats: Change['what'][] = [
-    { kind: 'edited', seq: 1, text: 'hello' }, { kind: 'reacted', seq: 1, text: '🎉' }, { kind: 'deleted', seq: 3 }, { kind: 'renamed', name: 'Team' },
-    { kind: 'role', member: 'anna', role: 2 }, { kind: 'added', members: ['dora'] }, { kind: 'removed', member: 'dora' }, { kind: 'retention', seconds: 86_400 },
+    { kind: 'edited', seq: 1, text: 'hello' },
+    { kind: 'reacted', seq: 1, text: '🎉' },
+    { kind: 'deleted', seq: 3 },
+    { kind: 'renamed', name: 'Team' },
+    { kind: 'role', member: 'anna', role: 2 },
+    { kind: 'added', members: ['dora'] },
+    { kind: 'removed', member: 'dora' },
+    { kind: 'retention', seconds: 86_400 },
   ]
-  await store.addGroup({ ...newConversation(conversation, TEAM), title: 'Team', memberCount: 2, pinned: true, muted: true, custom: { topic: 'work' } })
+  await store.addGroup({
+    ...newConversation(conversation, TEAM),
+    title: 'Team',
+    memberCount: 2,
+    pinned: true,
+    muted: true,
+    custom: { topic: 'work' },
+  })
   const attachments = [{ asset: '0f'.repeat(16), name: 'a.txt', type: 'text/plain', size: 6 }]
   await record(
-    { type: 'messages', messages: [
-      message(1, { text: 'helo', mentions: ['anna'] }), message(2, { text: 'file', replyTo: 1, uris: [FILE_URI], attachments }), message(3, { text: 'regretted' }),
-    ] },
-    { type: 'changes', changes: whats.map((what, index) => ({ conversation, number: index + 1, after: 3, by: 'carl', at, what })) },
-    { type: 'read', conversation, seq: 1, acknowledged: true }, { type: 'status', conversation, delivered: 2, read: 1, unreadable: [] },
-    { type: 'heads', heads: [{ conversation: idOf(NEWS), group: NEWS.name, last: 9, lastChange: 2, read: 4 }], at }, { type: 'resume', token: 'resume' },
+    {
+      type: 'messages',
+      messages: [
+        message(1, { text: 'helo', mentions: ['anna'] }),
+        message(2, { text: 'file', replyTo: 1, uris: [FILE_URI], attachments }),
+        message(3, { text: 'regretted' }),
+      ],
+    },
+    {
+      type: 'changes',
+      changes: whats.map((what, index) => ({
+        conversation,
+        number: index + 1,
+        after: 3,
+        by: 'carl',
+        at,
+        what,
+      })),
+    },
+    { type: 'read', conversation, seq: 1, acknowledged: true },
+    { type: 'status', conversation, delivered: 2, read: 1, unreadable: [] },
+    {
+      type: 'heads',
+      heads: [{ conversation: idOf(NEWS), group: NEWS.name, last: 9, lastChange: 2, read: 4 }],
+      at,
+    },
+    { type: 'resume', token: 'resume' },
   )
-  const file = { name: 'b.txt', type: 'text/plain', size: 6, blob: new Blob(['unsent'], { type: 'text/plain' }) }
-  for (const id of ['failed', 'sending', 'queued']) await store.enqueue({ id, conversation, peer: TEAM, text: id, replyTo: 0, files: id === 'queued' ? [file] : [], at })
-  await record({ type: 'failed', id: 'failed', problem: localProblem('too_large', 'Too large.') }, { type: 'renumber', conversation, next: 1 }, { type: 'tried', id: 'sending' })
+  const file = {
+    name: 'b.txt',
+    type: 'text/plain',
+    size: 6,
+    blob: new Blob(['unsent'], { type: 'text/plain' }),
+  }
+  for (const id of ['failed', 'sending', 'queued'])
+    await store.enqueue({
+      id,
+      conversation,
+      peer: TEAM,
+      text: id,
+      replyTo: 0,
+      files: id === 'queued' ? [file] : [],
+      at,
+    })
+  await record(
+    { type: 'failed', id: 'failed', problem: localProblem('too_large', 'Too large.') },
+    { type: 'renumber', conversation, next: 1 },
+    { type: 'tried', id: 'sending' },
+  )
   await store.saveUploadState('queued', 0, { at: '/v1/uploads/1', key: '' })
   await store.enqueueOp({ id: 'operation', conversation, seq: 2, kind: 'react', text: '👀' })
   await store.saveDraft(conversation, TEAM, 'unfinished')
   await store.cacheFile(FILE_URI, new Blob(['cached'], { type: 'text/plain' }), at)
-  await store.profiles.put('anna', [{ userId: 'ben', profile: { userId: 'ben', displayName: 'Ben', avatar: 'v1' }, fetchedAt: at }])
+  await store.profiles.put('anna', [
+    { userId: 'ben', profile: { userId: 'ben', displayName: 'Ben', avatar: 'v1' }, fetchedAt: at },
+  ])
   await store.profiles.putImage('ben', 'v1', new Blob(['image'], { type: 'image/png' }))
   await store.updateList('blocked', () => ['eve'])
-  await store.updateList('invitations', () => [{ groupId: TEAM.name, token: 'token', expiresAt: at + 86_400_000 }])
+  await store.updateList('invitations', () => [
+    { groupId: TEAM.name, token: 'token', expiresAt: at + 86_400_000 },
+  ])
   await store.installationId()
   const { keyId } = ((await store.backup.state()) as { keys: { keyId: string } }).keys
   await store.backup.addDownloads(keyId, 'anna', [{ id: 'v/damaged', content: undefined }])
@@ -178,20 +287,46 @@ async function writeUnencrypted(store: Store): Promise<void> {
 async function writePendingKeys(store: Store, log: FakeCluster): Promise<void> {
   const session = (await store.session())!
   const keys = new Keys(session, loadMls, await store.keys())
-  await store.enqueue({ id: 'sealed', conversation: log.id, peer: BEN, text: 'sealed', replyTo: 0, files: [], at: Date.now() })
+  await store.enqueue({
+    id: 'sealed',
+    conversation: log.id,
+    peer: BEN,
+    text: 'sealed',
+    replyTo: 0,
+    files: [],
+    at: Date.now(),
+  })
   const sealed = (await keys.encrypt((await store.outbox()).messages.at(-1)!))!
   const reply = (await store.latestMessages(log.id, 10)).find(({ text }) => text === 'reply')!
-  await store.enqueueOp({ id: 'relation', conversation: log.id, seq: reply.seq, kind: 'react', text: '🙂' })
+  await store.enqueueOp({
+    id: 'relation',
+    conversation: log.id,
+    seq: reply.seq,
+    kind: 'react',
+    text: '🙂',
+  })
   const plans = withPackages(new FakeCluster(idOf(PLANS), PLANS, ['anna', 'ben']), log)
   await store.requestEncryption(plans.id, PLANS)
   await keys.requestEncryption(plans.id, PLANS)
-  for (let request; (request = await keys.nextRequest(Date.now()));) await keys.onResponse(request, plans.respond(session, request), Date.now())
-  await store.record([{ type: 'tried', id: 'sealed' }, { type: 'encrypted', id: 'sealed', sealed }, { type: 'keys', rows: keys.takeChanges() }], 'anna', session.device)
+  for (let request; (request = await keys.nextRequest(Date.now()));)
+    await keys.onResponse(request, plans.respond(session, request), Date.now())
+  await store.record(
+    [
+      { type: 'tried', id: 'sealed' },
+      { type: 'encrypted', id: 'sealed', sealed },
+      { type: 'keys', rows: keys.takeChanges() },
+    ],
+    'anna',
+    session.device,
+  )
 }
 
 /** Returns a Welcome for the published key packages, and a message after it. */
 async function inviteToGroup(log: FakeCluster): Promise<Message[]> {
-  const crew = withPackages(new FakeCluster(idOf(group('crew')), group('crew'), ['anna', 'carl']), log)
+  const crew = withPackages(
+    new FakeCluster(idOf(group('crew')), group('crew'), ['anna', 'carl']),
+    log,
+  )
   const carl = new TestDevice(crew, 'carl', '00000000000000ff')
   carl.encrypt()
   carl.enqueue('new group')
@@ -209,13 +344,17 @@ async function dumpDatabase(name: string): Promise<Fixture['indexedDb']> {
   const stores: Fixture['indexedDb']['stores'] = {}
   for (const table of db.objectStoreNames) {
     const values = await db.getAll(table)
-    stores[table] = Object.fromEntries((await db.getAllKeys(table)).map((key, at) => [key, values[at]]))
+    stores[table] = Object.fromEntries(
+      (await db.getAllKeys(table)).map((key, at) => [key, values[at]]),
+    )
   }
   db.close()
   return { version: db.version, stores }
 }
 
-async function copyToKeyValue(stores: Fixture['indexedDb']['stores']): Promise<Fixture['keyValue']> {
+async function copyToKeyValue(
+  stores: Fixture['indexedDb']['stores'],
+): Promise<Fixture['keyValue']> {
   const items = new Map<string, string>()
   let isCrashing = false
   const storage = keyValueStorage({
@@ -225,9 +364,11 @@ async function copyToKeyValue(stores: Fixture['indexedDb']['stores']): Promise<F
       items.set(key, value)
     },
   })
-  const copy = (tables: Table[]) => storage.transaction('write', async (tx) => {
-    for (const table of tables) for (const [key, row] of Object.entries(stores[table]!)) await tx.put(table, key, row)
-  })
+  const copy = (tables: Table[]) =>
+    storage.transaction('write', async (tx) => {
+      for (const table of tables)
+        for (const [key, row] of Object.entries(stores[table]!)) await tx.put(table, key, row)
+    })
   await copy(TABLES.filter((table) => table !== 'files' && table !== 'changes')) // It caches no files.
   isCrashing = true
   await copy(['changes'])

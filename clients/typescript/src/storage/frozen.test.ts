@@ -21,7 +21,19 @@ import { findConversation } from '../push.js'
 import { isHandshake } from '../records.js'
 import { Store } from '../store.js'
 import type { ClientOptions } from '../types.js'
-import { BEN, FILE_URI, idOf, mapStore, NEWS, ORIGIN, parseFixture, PLANS, TEAM, writeFixture, type Fixture } from './frozen-fixture.js'
+import {
+  BEN,
+  FILE_URI,
+  idOf,
+  mapStore,
+  NEWS,
+  ORIGIN,
+  parseFixture,
+  PLANS,
+  TEAM,
+  writeFixture,
+  type Fixture,
+} from './frozen-fixture.js'
 import { indexedDbStorage } from './indexed-db.js'
 import { keyValueStorage } from './key-value.js'
 import type { ClientStorage } from './storage.js'
@@ -32,7 +44,9 @@ const DIRECTORY = new URL('frozen/', import.meta.url)
 
 if (process.env.SYNOD_FREEZE === '1') {
   test('freezes this version', async () => {
-    const { version } = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8'))
+    const { version } = JSON.parse(
+      readFileSync(new URL('../../package.json', import.meta.url), 'utf8'),
+    )
     const file = new URL(`${version}.json`, DIRECTORY)
     expect(existsSync(file), `${version} is already frozen`).toBe(false)
     const node = new FakeNode(await directCluster())
@@ -47,7 +61,10 @@ afterEach(() => {
   vi.unstubAllGlobals()
 })
 
-async function loadDatabase({ indexedDb: { version, stores } }: Fixture, name = 'synod'): Promise<void> {
+async function loadDatabase(
+  { indexedDb: { version, stores } }: Fixture,
+  name = 'synod',
+): Promise<void> {
   vi.stubGlobal('indexedDB', new IDBFactory())
   const db = await openDB(name, version, {
     upgrade(db) {
@@ -68,7 +85,9 @@ const STORAGES: Record<string, (fixture: Fixture) => Promise<ClientStorage>> = {
 
 const FILES = readdirSync(DIRECTORY).filter((name) => name.endsWith('.json'))
 
-test('the first release has its fixture', () => { expect(FILES).toContain('0.1.0.json') })
+test('the first release has its fixture', () => {
+  expect(FILES).toContain('0.1.0.json')
+})
 
 describe.each(FILES)('%s', (name) => {
   let fixture: Fixture
@@ -86,14 +105,20 @@ describe.each(FILES)('%s', (name) => {
   })
 
   test.each<[string, string, ClientOptions]>([
-    ['synod', ORIGIN, { url: ORIGIN }], [`synod ${ORIGIN} anna`, 'https://app', { url: ORIGIN, userId: 'anna', token: () => '' }],
+    ['synod', ORIGIN, { url: ORIGIN }],
+    [`synod ${ORIGIN} anna`, 'https://app', { url: ORIGIN, userId: 'anna', token: () => '' }],
   ])('a browser opens the database "%s" by default', async (database, origin, options) => {
     await loadDatabase(fixture, database)
     vi.stubGlobal('location', { origin })
     vi.stubGlobal('document', new EventTarget())
     vi.stubGlobal('addEventListener', () => {})
     // Another tab holds every lock.
-    vi.stubGlobal('navigator', { locks: { request: () => new Promise(() => {}), query: async () => ({ held: [], pending: [] }) } })
+    vi.stubGlobal('navigator', {
+      locks: {
+        request: () => new Promise(() => {}),
+        query: async () => ({ held: [], pending: [] }),
+      },
+    })
     const client = await createClient(options)
     expect(client.userId).toBe('anna')
     await client.close()
@@ -107,88 +132,200 @@ describe.each(FILES)('%s', (name) => {
       storage = await load(fixture)
       store = new Store(storage)
     })
-    afterEach(async () => { await client?.close() })
+    afterEach(async () => {
+      await client?.close()
+    })
 
     test('an offline client shows its content', async () => {
       client = await createClient({ url: ORIGIN, storage })
       expect(client.userId).toBe('anna')
       const team = await client.timeline(TEAM).load()
       expect(team.conversation).toMatchObject({
-        kind: 'group', title: 'Team', role: 'admin', retention: 86_400, custom: { topic: 'work' }, pinned: true, muted: true, draft: 'unfinished',
-        last: 3, read: 1, unread: 1, deliveredToAll: 2, readByAll: 1,
+        kind: 'group',
+        title: 'Team',
+        role: 'admin',
+        retention: 86_400,
+        custom: { topic: 'work' },
+        pinned: true,
+        muted: true,
+        draft: 'unfinished',
+        last: 3,
+        read: 1,
+        unread: 1,
+        deliveredToAll: 2,
+        readByAll: 1,
       })
       expect(team.messages).toMatchObject([
-        { seq: 1, sender: 'carl', messageId: 'm1', text: 'hello', edits: 1, mentions: ['anna'], reactions: [{ user: 'carl', text: '🎉' }] },
-        { text: 'file', replyTo: 1, uris: [FILE_URI], attachments: [{ name: 'a.txt', size: 6 }], reactions: [{ user: 'anna', text: '👀' }] },
+        {
+          seq: 1,
+          sender: 'carl',
+          messageId: 'm1',
+          text: 'hello',
+          edits: 1,
+          mentions: ['anna'],
+          reactions: [{ user: 'carl', text: '🎉' }],
+        },
+        {
+          text: 'file',
+          replyTo: 1,
+          uris: [FILE_URI],
+          attachments: [{ name: 'a.txt', size: 6 }],
+          reactions: [{ user: 'anna', text: '👀' }],
+        },
         { text: '', deleted: true },
       ])
-      expect(team.changes.map(({ what }) => what.kind)).toEqual(['renamed', 'role', 'added', 'removed', 'retention'])
-      expect(team.pending).toMatchObject([{ status: 'failed', problem: { code: 'too_large' } }, { status: 'sending' }, { status: 'queued', files: [{ name: 'b.txt' }] }])
-      expect((await client.conversations.load()).conversations.find(({ id }) => id === idOf(NEWS))).toMatchObject({ kind: 'channel', last: 9, read: 4, canPost: false })
+      expect(team.changes.map(({ what }) => what.kind)).toEqual([
+        'renamed',
+        'role',
+        'added',
+        'removed',
+        'retention',
+      ])
+      expect(team.pending).toMatchObject([
+        { status: 'failed', problem: { code: 'too_large' } },
+        { status: 'sending' },
+        { status: 'queued', files: [{ name: 'b.txt' }] },
+      ])
+      expect(
+        (await client.conversations.load()).conversations.find(({ id }) => id === idOf(NEWS)),
+      ).toMatchObject({ kind: 'channel', last: 9, read: 4, canPost: false })
 
       const ben = await client.timeline(BEN).load()
       const messages = ben.messages.filter((message) => !isHandshake(message))
       expect(messages).toMatchObject([
         { encryption: 'before' },
-        { encryption: 'opened', text: 'final', custom: { order: 1 }, reactions: [{ user: 'ben', text: '👍' }] },
+        {
+          encryption: 'opened',
+          text: 'final',
+          custom: { order: 1 },
+          reactions: [{ user: 'ben', text: '👍' }],
+        },
         { encryption: 'opened', text: 'reply', reactions: [{ user: 'anna', text: '🙂' }] },
       ])
-      expect(ben).toMatchObject({ conversation: { encrypted: true }, pending: [{ text: 'sealed', status: 'sending' }], replyCounts: { [messages[1]!.seq]: 1 } })
+      expect(ben).toMatchObject({
+        conversation: { encrypted: true },
+        pending: [{ text: 'sealed', status: 'sending' }],
+        replyCounts: { [messages[1]!.seq]: 1 },
+      })
       const { members } = await client.verifications(BEN).load()
-      expect(members).toMatchObject([{ userId: 'ben', state: name.startsWith('0.1.') ? 'changed' : 'verified' }])
-      expect(await client.keyBackup.load()).toMatchObject({ state: 'active', pending: 5, damaged: 1 })
+      expect(members).toMatchObject([
+        { userId: 'ben', state: name.startsWith('0.1.') ? 'changed' : 'verified' },
+      ])
+      expect(await client.keyBackup.load()).toMatchObject({
+        state: 'active',
+        pending: 5,
+        damaged: 1,
+      })
       expect((await client.blocks.load()).users).toEqual(['eve'])
-      expect(await (await client.profiles.avatar({ userId: 'ben', avatar: 'v1' }))?.text()).toBe('image')
-      if (!storage.skipsFileCache) expect(await (await client.download(FILE_URI)).text()).toBe('cached')
+      expect(await (await client.profiles.avatar({ userId: 'ben', avatar: 'v1' }))?.text()).toBe(
+        'image',
+      )
+      if (!storage.skipsFileCache)
+        expect(await (await client.download(FILE_URI)).text()).toBe('cached')
     })
 
     test('the session, the outbox and the key backup continue', async () => {
-      expect(await store.session()).toMatchObject({ user: 'anna', device: '0000000000000003', access: 'anna/0000000000000003', refresh: 'refresh' })
+      expect(await store.session()).toMatchObject({
+        user: 'anna',
+        device: '0000000000000003',
+        access: 'anna/0000000000000003',
+        refresh: 'refresh',
+      })
       expect([await store.resumeToken(), await store.isListSynced()]).toEqual(['resume', true])
       expect(await store.installationId()).toBe(fixture.indexedDb.stores.meta!.installation)
       expect(await store.list('invitations')).toMatchObject([{ groupId: 'team', token: 'token' }])
       expect(await store.encryptionRequests()).toEqual([{ id: idOf(PLANS), peer: PLANS }])
 
-      await store.enqueue({ id: 'new', conversation: idOf(TEAM), peer: TEAM, text: 'new', replyTo: 0, files: [], at: 0 })
+      await store.enqueue({
+        id: 'new',
+        conversation: idOf(TEAM),
+        peer: TEAM,
+        text: 'new',
+        replyTo: 0,
+        files: [],
+        at: 0,
+      })
       const { messages, ops } = await store.outbox()
       expect(messages).toMatchObject([
-        { id: 'failed' }, { id: 'sending', order: 1, tried: true }, { id: 'queued', order: 2, files: [{ upload: { at: '/v1/uploads/1' } }] },
-        { id: 'sealed', order: 3, sealed: { epoch: 2, message: expect.any(Uint8Array) } }, { id: 'relation', order: 4, relation: { kind: 'reaction' } }, { id: 'new', order: 3 },
+        { id: 'failed' },
+        { id: 'sending', order: 1, tried: true },
+        { id: 'queued', order: 2, files: [{ upload: { at: '/v1/uploads/1' } }] },
+        { id: 'sealed', order: 3, sealed: { epoch: 2, message: expect.any(Uint8Array) } },
+        { id: 'relation', order: 4, relation: { kind: 'reaction' } },
+        { id: 'new', order: 3 },
       ])
       expect(await messages[2]!.files[0]!.blob!.text()).toBe('unsent')
       expect(ops).toMatchObject([{ id: 'operation', seq: 2, kind: 'react' }])
 
-      expect(await store.backup.state()).toMatchObject({ keys: await deriveKeys(fixture.recoveryKey) })
+      expect(await store.backup.state()).toMatchObject({
+        keys: await deriveKeys(fixture.recoveryKey),
+      })
       const uploads = (await store.backup.nextUploads()).map(({ content }) => content)
-      expect(uploads).toMatchObject([...['anna', 'anna', 'ben', 'ben'].map((sender) => ({ sender, body: expect.any(Uint8Array) })), { user: 'ben' }])
-      expect(await store.backup.nextUndecrypted('~')).toEqual({ conversation: idOf(BEN), first: 2, last: 2 })
+      expect(uploads).toMatchObject([
+        ...['anna', 'anna', 'ben', 'ben'].map((sender) => ({
+          sender,
+          body: expect.any(Uint8Array),
+        })),
+        { user: 'ben' },
+      ])
+      expect(await store.backup.nextUndecrypted('~')).toEqual({
+        conversation: idOf(BEN),
+        first: 2,
+        last: 2,
+      })
     })
 
     // The fixture of 0.1.0 lacks this row, so it is frozen here.
     test('a change that overtook an acknowledgement is applied', async () => {
       const conversation = idOf(TEAM)
-      const row = [{ conversation, number: 9, after: 4, by: 'carl', at: 2, what: { kind: 'deleted', seq: 4 } }]
+      const row = [
+        { conversation, number: 9, after: 4, by: 'carl', at: 2, what: { kind: 'deleted', seq: 4 } },
+      ]
       await storage.transaction('write', (tx) => tx.put('meta', 'earlyChanges', row))
       await store.record([{ type: 'stored', id: 'sending', seq: 4, at: 1, order: 1 }], 'anna', '')
-      expect(await store.latestMessages(conversation, 1)).toMatchObject([{ messageId: 'sending', deleted: true, text: '' }])
+      expect(await store.latestMessages(conversation, 1)).toMatchObject([
+        { messageId: 'sending', deleted: true, text: '' },
+      ])
     })
 
     test('deleting an encrypted edit and a reaction reverts their target', async () => {
       const conversation = idOf(BEN)
-      const relations = (await store.latestMessages(conversation, 10)).filter(({ relation }) => relation)
-      const changes = relations.map(({ seq, sender }, at) => ({ conversation, number: at + 1, after: 0, by: sender, at: 0, what: { kind: 'deleted' as const, seq } }))
+      const relations = (await store.latestMessages(conversation, 10)).filter(
+        ({ relation }) => relation,
+      )
+      const changes = relations.map(({ seq, sender }, at) => ({
+        conversation,
+        number: at + 1,
+        after: 0,
+        by: sender,
+        at: 0,
+        what: { kind: 'deleted' as const, seq },
+      }))
       await store.record([{ type: 'changes', changes }], 'anna', '')
-      expect(await store.latestMessages(conversation, 1, relations[0]!.relation!.seq + 1)).toMatchObject([{ text: 'draft', edits: 0, reactions: [] }])
+      expect(
+        await store.latestMessages(conversation, 1, relations[0]!.relation!.seq + 1),
+      ).toMatchObject([{ text: 'draft', edits: 0, reactions: [] }])
     })
 
     test('the keys decrypt a message, follow a commit, accept a Welcome and finish a handshake', async () => {
       const keys = new Keys((await store.session())!, loadMls, await store.keys())
       const opened = await keys.decryptIncoming(fixture.undelivered, Date.now())
-      expect(opened.map(({ text, encryption }) => text || encryption)).toEqual(['same epoch', 'keys', 'next epoch', 'beginning', 'new group'])
+      expect(opened.map(({ text, encryption }) => text || encryption)).toEqual([
+        'same epoch',
+        'keys',
+        'next epoch',
+        'beginning',
+        'new group',
+      ])
       const [handshake] = await keys.sendable([])
-      expect(handshake).toMatchObject({ conversation: idOf(PLANS), sealed: { epoch: 0, handshake: { welcome: expect.any(Uint8Array) } } })
+      expect(handshake).toMatchObject({
+        conversation: idOf(PLANS),
+        sealed: { epoch: 0, handshake: { welcome: expect.any(Uint8Array) } },
+      })
       keys.onStored(handshake!.id, 1, Date.now())
-      expect(await keys.encrypt({ ...handshake!, id: 'new', text: 'new' })).toMatchObject({ epoch: 1 })
+      expect(await keys.encrypt({ ...handshake!, id: 'new', text: 'new' })).toMatchObject({
+        epoch: 1,
+      })
     })
   })
 })

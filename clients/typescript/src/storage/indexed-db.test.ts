@@ -8,7 +8,9 @@ import { indexedDbStorage } from './indexed-db.js'
 import type { ClientStorage } from './storage.js'
 
 let storage: ClientStorage
-const emit = (...types: ('freeze' | 'resume')[]) => { for (const type of types) document.dispatchEvent(new Event(type)) }
+const emit = (...types: ('freeze' | 'resume')[]) => {
+  for (const type of types) document.dispatchEvent(new Event(type))
+}
 const stored = () => storage.transaction('read', (tx) => tx.get('meta', 'key'))
 
 beforeEach(async () => {
@@ -16,23 +18,33 @@ beforeEach(async () => {
   storage = indexedDbStorage(generateId())
   await storage.transaction('write', (tx) => tx.put('meta', 'key', 'old'))
 })
-afterEach(() => { vi.unstubAllGlobals() })
-
-test.each([['read', 2], ['write', 2], ['durable', 1]] as const)('a %s transaction takes effect once despite a freeze, in %i attempts', async (mode, expected) => {
-  let attempts = 0
-  await storage.transaction(mode, async (tx) => {
-    if (mode !== 'read') await tx.put('meta', 'key', `${await tx.get('meta', 'key')}, new`)
-    await tx.get('meta', 'key')
-    if ((attempts += 1) === 1) emit('freeze', 'resume')
-  })
-  expect([attempts, await stored()]).toEqual([expected, mode === 'read' ? 'old' : 'old, new'])
+afterEach(() => {
+  vi.unstubAllGlobals()
 })
+
+test.each([
+  ['read', 2],
+  ['write', 2],
+  ['durable', 1],
+] as const)(
+  'a %s transaction takes effect once despite a freeze, in %i attempts',
+  async (mode, expected) => {
+    let attempts = 0
+    await storage.transaction(mode, async (tx) => {
+      if (mode !== 'read') await tx.put('meta', 'key', `${await tx.get('meta', 'key')}, new`)
+      await tx.get('meta', 'key')
+      if ((attempts += 1) === 1) emit('freeze', 'resume')
+    })
+    expect([attempts, await stored()]).toEqual([expected, mode === 'read' ? 'old' : 'old, new'])
+  },
+)
 
 test('the writes of a leader that resigned at the freeze are dropped', async () => {
   const store = new Store(storage)
   await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: 0 })
   for (const write of [
-    (isStale: () => boolean) => store.record([{ type: 'resume', token: 'stale' }], 'alice', '1', isStale),
+    (isStale: () => boolean) =>
+      store.record([{ type: 'resume', token: 'stale' }], 'alice', '1', isStale),
     (isStale: () => boolean) => store.mergeList([], true, 0, isStale),
   ]) {
     let hasResigned = false

@@ -13,7 +13,9 @@ const FIRST_RELEASED_VERSION = 5
 
 /** Pending while the page is frozen. Chromium then delays timers and IndexedDB events, but still delivers broadcasts. */
 let resumed: Promise<unknown> | undefined
-function waitForResume(): void { resumed = new Promise((resolve) => document.addEventListener('resume', resolve, { once: true })) }
+function waitForResume(): void {
+  resumed = new Promise((resolve) => document.addEventListener('resume', resolve, { once: true }))
+}
 
 /**
  * Returns the storage in the IndexedDB database `name`, which all tabs of an origin share.
@@ -26,24 +28,41 @@ export function indexedDbStorage(name: string): ClientStorage {
   globalThis.document?.addEventListener('freeze', waitForResume)
   let opening: Promise<IDBPDatabase> | undefined
   const close = () => {
-    opening?.then((db) => db.close(), () => {})
+    opening?.then(
+      (db) => db.close(),
+      () => {},
+    )
     opening = undefined
   }
-  const open = () => openDB(name, SCHEMA_VERSION, {
-    upgrade(db, oldVersion) {
-      if (oldVersion < FIRST_RELEASED_VERSION) for (const table of [...db.objectStoreNames]) db.deleteObjectStore(table)
-      for (const table of TABLES) if (!db.objectStoreNames.contains(table)) db.createObjectStore(table)
-    },
-    blocking: close, // A newer page needs to upgrade the schema.
-    terminated: close,
-  })
+  const open = () =>
+    openDB(name, SCHEMA_VERSION, {
+      upgrade(db, oldVersion) {
+        if (oldVersion < FIRST_RELEASED_VERSION)
+          for (const table of [...db.objectStoreNames]) db.deleteObjectStore(table)
+        for (const table of TABLES)
+          if (!db.objectStoreNames.contains(table)) db.createObjectStore(table)
+      },
+      blocking: close, // A newer page needs to upgrade the schema.
+      terminated: close,
+    })
   const transaction: ClientStorage['transaction'] = async (mode, body) => {
     await resumed
     const db = await (opening ??= open())
-    const tx = db.transaction([...TABLES], mode === 'read' ? 'readonly' : 'readwrite', { durability: mode === 'durable' ? 'strict' : 'default' })
-    const abort = () => { try { tx.abort() } catch { /* It has ended, or is committing. */ } }
+    const tx = db.transaction([...TABLES], mode === 'read' ? 'readonly' : 'readwrite', {
+      durability: mode === 'durable' ? 'strict' : 'default',
+    })
+    const abort = () => {
+      try {
+        tx.abort()
+      } catch {
+        /* It has ended, or is committing. */
+      }
+    }
     let wasFrozen = false
-    const onFreeze = () => { wasFrozen = true; abort() }
+    const onFreeze = () => {
+      wasFrozen = true
+      abort()
+    }
     if (mode !== 'durable') globalThis.document?.addEventListener('freeze', onFreeze)
     try {
       const [result] = await Promise.all([body(wrap(tx as WriteTransaction)), tx.done])
@@ -68,7 +87,9 @@ function wrap(tx: WriteTransaction): Transaction {
   const native = unwrap(tx)
   return {
     get: (table, key) => tx.objectStore(table).get(key),
-    async put(table, key, value) { native.objectStore(table).put(value, key) },
+    async put(table, key, value) {
+      native.objectStore(table).put(value, key)
+    },
     async delete(table, keys) {
       if (typeof keys === 'string') native.objectStore(table).delete(keys)
       else if (keys.from < keys.to) native.objectStore(table).delete(bounds(keys))
@@ -77,7 +98,10 @@ function wrap(tx: WriteTransaction): Transaction {
       if (range.from >= range.to) return []
       if (limit === undefined) return tx.objectStore(table).getAll(bounds(range))
       // A cursor takes a request for each row, so a range that probably fits is tried in one.
-      const whole = limit >= RARELY_REACHED_LIMIT ? await tx.objectStore(table).getAll(bounds(range), limit + 1) : undefined
+      const whole =
+        limit >= RARELY_REACHED_LIMIT
+          ? await tx.objectStore(table).getAll(bounds(range), limit + 1)
+          : undefined
       if (whole && whole.length <= limit) return whole
       const found: unknown[] = []
       let cursor = await tx.objectStore(table).openCursor(bounds(range), 'prev')

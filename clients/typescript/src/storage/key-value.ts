@@ -43,10 +43,15 @@ function split(text: string): string[] {
 }
 
 /** If a call fails, this waits for the others in flight, so that none of them lands after a later write. */
-async function mapConcurrently<T, R>(items: readonly T[], call: (item: T) => R): Promise<Awaited<R>[]> {
+async function mapConcurrently<T, R>(
+  items: readonly T[],
+  call: (item: T) => R,
+): Promise<Awaited<R>[]> {
   const results: Awaited<R>[] = []
   for (let from = 0; from < items.length; from += CONCURRENCY_MAX) {
-    for (const result of await Promise.allSettled(items.slice(from, from + CONCURRENCY_MAX).map(async (item) => call(item)))) {
+    for (const result of await Promise.allSettled(
+      items.slice(from, from + CONCURRENCY_MAX).map(async (item) => call(item)),
+    )) {
       if (result.status === 'rejected') throw result.reason
       results.push(result.value as Awaited<R>)
     }
@@ -62,37 +67,65 @@ class OpenStorage {
   /** The number of items of each row, by its `rowId`. */
   readonly #partCounts = new Map<string, number>()
 
-  constructor(private readonly store: KeyValueStore, private readonly prefix: string) {}
+  constructor(
+    private readonly store: KeyValueStore,
+    private readonly prefix: string,
+  ) {}
 
   async load(): Promise<this> {
     const journal = (await this.#keys()).filter((key) => key.startsWith(JOURNAL_PREFIX))
     const length = await this.store.getItem(this.prefix + COMMIT_KEY)
-    if (length) await this.#apply(JSON.parse(await this.#join(Number(length), (part) => JOURNAL_PREFIX + part)) as Write[], journal)
+    if (length)
+      await this.#apply(
+        JSON.parse(await this.#join(Number(length), (part) => JOURNAL_PREFIX + part)) as Write[],
+        journal,
+      )
     else await this.#write(journal.map((key) => [key, null]))
     for (const key of await this.#keys()) {
       const [, part, id] = /^row\/(\d+)\/(.*)$/s.exec(key) ?? []
       if (id) this.#partCounts.set(id, Math.max(this.#partCounts.get(id) ?? 0, Number(part) + 1))
     }
-    await mapConcurrently([...this.#partCounts].sort(([a], [b]) => (a < b ? -1 : 1)), async ([id, count]) => {
-      const [table, key] = JSON.parse(id) as [Table, string]
-      this.tables.load(table, key, deserialize(await this.#join(count, (part) => rowKey(id, part))))
-    })
+    await mapConcurrently(
+      [...this.#partCounts].sort(([a], [b]) => (a < b ? -1 : 1)),
+      async ([id, count]) => {
+        const [table, key] = JSON.parse(id) as [Table, string]
+        this.tables.load(
+          table,
+          key,
+          deserialize(await this.#join(count, (part) => rowKey(id, part))),
+        )
+      },
+    )
     return this
   }
 
   async commit(changes: RowChange[]): Promise<void> {
-    const rows = await Promise.all(changes.map(async ({ table, key, value }) => ({ id: rowId(table, key), parts: value === undefined ? [] : split(await serialize(value)) })))
+    const rows = await Promise.all(
+      changes.map(async ({ table, key, value }) => ({
+        id: rowId(table, key),
+        parts: value === undefined ? [] : split(await serialize(value)),
+      })),
+    )
     const writes = rows.flatMap(({ id, parts }) => {
-      return Array.from({ length: Math.max(parts.length, this.#partCounts.get(id) ?? 0) }, (_, part): Write => [rowKey(id, part), parts[part] ?? null])
+      return Array.from(
+        { length: Math.max(parts.length, this.#partCounts.get(id) ?? 0) },
+        (_, part): Write => [rowKey(id, part), parts[part] ?? null],
+      )
     })
     this.isStale = true
     if (writes.length <= 1) await this.#write(writes)
     else {
-      const journal = split(JSON.stringify(writes)).map((text, part): Write => [JOURNAL_PREFIX + part, text])
+      const journal = split(JSON.stringify(writes)).map((text, part): Write => [
+        JOURNAL_PREFIX + part,
+        text,
+      ])
       await this.#write(journal)
       await this.#write([[COMMIT_KEY, String(journal.length)]])
       try {
-        await this.#apply(writes, journal.map(([key]) => key))
+        await this.#apply(
+          writes,
+          journal.map(([key]) => key),
+        )
       } catch {
         return // It is committed. The next transaction replays the journal, and reports a failure that lasts.
       }
@@ -111,21 +144,30 @@ class OpenStorage {
   }
 
   async #keys(): Promise<string[]> {
-    return (await this.store.getAllKeys()).filter((key) => key.startsWith(this.prefix)).map((key) => key.slice(this.prefix.length))
+    return (await this.store.getAllKeys())
+      .filter((key) => key.startsWith(this.prefix))
+      .map((key) => key.slice(this.prefix.length))
   }
 
   async #join(count: number, keyOfPart: (part: number) => string): Promise<string> {
     let text = ''
     for (let part = 0; part < count; part += 1) {
       const item = await this.store.getItem(this.prefix + keyOfPart(part))
-      if (!item) throw new Error(`the item ${this.prefix}${keyOfPart(part)} is missing from the key-value store`)
+      if (!item)
+        throw new Error(
+          `the item ${this.prefix}${keyOfPart(part)} is missing from the key-value store`,
+        )
       text += item
     }
     return text
   }
 
   async #write(writes: Write[]): Promise<void> {
-    await mapConcurrently(writes, ([key, value]) => (value === null ? this.store.removeItem(this.prefix + key) : this.store.setItem(this.prefix + key, value)))
+    await mapConcurrently(writes, ([key, value]) =>
+      value === null
+        ? this.store.removeItem(this.prefix + key)
+        : this.store.setItem(this.prefix + key, value),
+    )
   }
 }
 
@@ -139,7 +181,8 @@ const storages = new WeakMap<KeyValueStore, Map<string, ClientStorage>>()
  */
 export function keyValueStorage(store: KeyValueStore, name = 'synod'): ClientStorage {
   const named = storages.get(store) ?? new Map<string, ClientStorage>()
-  const storage = named.get(name) ?? createStorage(store, `${encodeURIComponent(name)}/${FORMAT_VERSION}/`)
+  const storage =
+    named.get(name) ?? createStorage(store, `${encodeURIComponent(name)}/${FORMAT_VERSION}/`)
   storages.set(store, named.set(name, storage))
   return storage
 }
@@ -148,12 +191,18 @@ function createStorage(store: KeyValueStore, prefix: string): ClientStorage {
   const enqueue = serially()
   let open: OpenStorage | undefined
   return {
-    persistent: true, skipsFileCache: true,
-    transaction: (_mode, body) => enqueue(async () => {
-      if (!open || open.isStale) open = await new OpenStorage(store, prefix).load()
-      const current = open
-      return current.tables.run(body, (changes) => current.commit(changes))
-    }),
-    close() { void enqueue(async () => { open = undefined }) },
+    persistent: true,
+    skipsFileCache: true,
+    transaction: (_mode, body) =>
+      enqueue(async () => {
+        if (!open || open.isStale) open = await new OpenStorage(store, prefix).load()
+        const current = open
+        return current.tables.run(body, (changes) => current.commit(changes))
+      }),
+    close() {
+      void enqueue(async () => {
+        open = undefined
+      })
+    },
   }
 }

@@ -1,7 +1,13 @@
 // Storage in the process's memory.
 
 import { clone } from './codec.js'
-import { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction } from './storage.js'
+import {
+  TABLES,
+  type ClientStorage,
+  type KeyRange,
+  type Table,
+  type Transaction,
+} from './storage.js'
 
 /** Rows in key order. */
 class SortedRows {
@@ -20,11 +26,16 @@ class SortedRows {
 
   values({ from, to }: KeyRange, limit = Infinity): unknown[] {
     const end = this.#position(to)
-    return clone(this.#rows.slice(Math.max(this.#position(from), end - limit), end).map(([, value]) => value))
+    return clone(
+      this.#rows.slice(Math.max(this.#position(from), end - limit), end).map(([, value]) => value),
+    )
   }
 
   /** Replaces a range with at most one row. Returns the rows that it removed, and a function that undoes it. */
-  replace({ from, to }: KeyRange, ...rows: [string, unknown][]): { removed: [string, unknown][]; undo(): void } {
+  replace(
+    { from, to }: KeyRange,
+    ...rows: [string, unknown][]
+  ): { removed: [string, unknown][]; undo(): void } {
     const start = this.#position(from)
     const removed = this.#rows.splice(start, this.#position(to) - start, ...rows)
     const undo = () => {
@@ -38,17 +49,29 @@ class SortedRows {
 const only = (key: string): KeyRange => ({ from: key, to: `${key}\0` })
 
 /** The state of a row at the end of a transaction; `value` is undefined if it was deleted. */
-export interface RowChange { table: Table; key: string; value: unknown }
+export interface RowChange {
+  table: Table
+  key: string
+  value: unknown
+}
 
 /** All tables. Its transactions must run one at a time. */
 export class MemoryTables {
-  readonly #tables = Object.fromEntries(TABLES.map((name) => [name, new SortedRows()])) as Record<Table, SortedRows>
+  readonly #tables = Object.fromEntries(TABLES.map((name) => [name, new SortedRows()])) as Record<
+    Table,
+    SortedRows
+  >
 
   /** Adds a row outside a transaction, without copying it. */
-  load(table: Table, key: string, value: unknown): void { this.#tables[table].replace(only(key), [key, value]) }
+  load(table: Table, key: string, value: unknown): void {
+    this.#tables[table].replace(only(key), [key, value])
+  }
 
   /** Runs `body` and passes what it changed, if anything, to `commit`. Undoes the changes if either throws. */
-  async run<T>(body: (transaction: Transaction) => Promise<T>, commit?: (changes: RowChange[]) => Promise<void>): Promise<T> {
+  async run<T>(
+    body: (transaction: Transaction) => Promise<T>,
+    commit?: (changes: RowChange[]) => Promise<void>,
+  ): Promise<T> {
     const steps: (() => void)[] = []
     const changes = new Map<string, RowChange>()
     const replace = (table: Table, range: KeyRange, ...rows: [string, unknown][]) => {
@@ -87,5 +110,9 @@ export function serially(): <T>(task: () => Promise<T>) => Promise<T> {
 /** Returns a storage that is lost when the process ends. It is the default outside browsers. */
 export function memoryStorage(): ClientStorage {
   const [tables, enqueue] = [new MemoryTables(), serially()]
-  return { persistent: false, transaction: (_mode, body) => enqueue(() => tables.run(body)), close() {} }
+  return {
+    persistent: false,
+    transaction: (_mode, body) => enqueue(() => tables.run(body)),
+    close() {},
+  }
 }

@@ -2,13 +2,29 @@
 
 /** The tables that a storage must provide. */
 export const TABLES = [
-  'meta', 'conversations', 'messages', 'changes', 'outbox', 'operations', 'files', 'keys',
-  'plaintexts', 'undecrypted', 'relations', 'contacts', 'backupQueue', 'profiles', 'threads',
+  'meta',
+  'conversations',
+  'messages',
+  'changes',
+  'outbox',
+  'operations',
+  'files',
+  'keys',
+  'plaintexts',
+  'undecrypted',
+  'relations',
+  'contacts',
+  'backupQueue',
+  'profiles',
+  'threads',
 ] as const
 export type Table = (typeof TABLES)[number]
 
 /** The keys from `from` (inclusive) to `to` (exclusive), compared as strings. */
-export interface KeyRange { from: string; to: string }
+export interface KeyRange {
+  from: string
+  to: string
+}
 
 /** Values are anything that `structuredClone` accepts, and must be copied on the way in and out. */
 export interface Transaction {

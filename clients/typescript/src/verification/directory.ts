@@ -5,7 +5,13 @@ import { contactEntryId } from '../backup/queue.js'
 import { toHex } from '../ids.js'
 import { loadMls } from '../keys/index.js'
 import type { RestClient } from '../rest.js'
-import { decodeCrossSigning, decryptGrants, generateIdentity, type CrossSigning, type IdentityKeyPair } from './crypto.js'
+import {
+  decodeCrossSigning,
+  decryptGrants,
+  generateIdentity,
+  type CrossSigning,
+  type IdentityKeyPair,
+} from './crypto.js'
 import type { ContactStore, DeviceListing } from './store.js'
 import { currentIdentity, keyPairOf, type PublishedDevice } from './trust.js'
 
@@ -41,19 +47,36 @@ export class DeviceDirectory {
     for (const { device, bytes } of (await this.rest.keyPackages(user)).slice(0, PACKAGES_MAX)) {
       const claimed = mls.claimedIdentity(bytes)
       if (claimed?.user !== user || claimed.device !== device || claimed.key.length === 0) continue
-      devices.push({ device, key: toHex(claimed.key), ...(await decodeCrossSigning(claimed, claimed.crossSigning)) })
+      devices.push({
+        device,
+        key: toHex(claimed.key),
+        ...(await decodeCrossSigning(claimed, claimed.crossSigning)),
+      })
     }
     return devices
   }
 
-  async #identityToAdopt(me: string, devices: ListedDevice[]): Promise<IdentityKeyPair | undefined> {
+  async #identityToAdopt(
+    me: string,
+    devices: ListedDevice[],
+  ): Promise<IdentityKeyPair | undefined> {
     const { own, approval } = await this.store.own(me)
-    const granted = approval && (await decryptGrants(me, approval.code, devices.flatMap(({ grants }) => grants)))
+    const granted =
+      approval &&
+      (await decryptGrants(
+        me,
+        approval.code,
+        devices.flatMap(({ grants }) => grants),
+      ))
     if (granted || keyPairOf(own) || currentIdentity(devices)) return granted
     // A new identity would make the user's contacts verify again, which the recovery key spares them.
-    return (await new BackupApi(this.rest).has(contactEntryId(me))) ? undefined : generateIdentity(Date.now())
+    return (await new BackupApi(this.rest).has(contactEntryId(me)))
+      ? undefined
+      : generateIdentity(Date.now())
   }
 }
 
 /** Returns the part of a device that is stored. */
-export function toPublished({ device, key, identity }: ListedDevice): PublishedDevice { return { device, key, identity } }
+export function toPublished({ device, key, identity }: ListedDevice): PublishedDevice {
+  return { device, key, identity }
+}

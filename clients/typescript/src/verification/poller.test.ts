@@ -21,5 +21,7 @@ test('an idle conversation costs nothing, and a busy one a request a minute', ()
 test('a pause is polled at doubling intervals, which activity restarts', () => {
   const poller = new DevicePoller()
   poller.setPolled(new Set(['ben']))
-  expect(requestTimes(poller, (second) => second === 110)).toEqual([0, 1, 3, 7, 15, 31, 61, 91, 110, 112, 116])
+  expect(requestTimes(poller, (second) => second === 110)).toEqual([
+    0, 1, 3, 7, 15, 31, 61, 91, 110, 112, 116,
+  ])
 })

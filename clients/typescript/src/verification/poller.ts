@@ -33,7 +33,9 @@ export class DevicePoller {
   }
 
   /** Notes a handshake in such a conversation, which may announce a new identity. */
-  onHandshake(user: string): void { this.#scheduleOf(user).isStale = true }
+  onHandshake(user: string): void {
+    this.#scheduleOf(user).isStale = true
+  }
 
   /** Returns a user whose devices are due to be read. The caller reports the outcome to `onResponse`. */
   next(now: number): string | undefined {
@@ -56,14 +58,24 @@ export class DevicePoller {
   }
 
   /** When `next` returns a user. */
-  get wakeAt(): number { return Math.min(Infinity, ...[...this.#schedules].map(([user, schedule]) => this.#dueAt(user, schedule))) }
+  get wakeAt(): number {
+    return Math.min(
+      Infinity,
+      ...[...this.#schedules].map(([user, schedule]) => this.#dueAt(user, schedule)),
+    )
+  }
 
   #dueAt(user: string, { requestedAt, interval, isStale, inFlight }: Schedule): number {
     return !inFlight && (isStale || this.#polled.has(user)) ? requestedAt + interval : Infinity
   }
 
   #scheduleOf(user: string): Schedule {
-    const schedule = this.#schedules.get(user) ?? { requestedAt: -Infinity, interval: 0, isStale: false, inFlight: false }
+    const schedule = this.#schedules.get(user) ?? {
+      requestedAt: -Infinity,
+      interval: 0,
+      isStale: false,
+      inFlight: false,
+    }
     this.#schedules.set(user, schedule)
     return schedule
   }

@@ -12,7 +12,11 @@ import type { MemberVerification } from '../types.js'
 import { isLater, type IdentityKey, type IdentityKeyPair } from './crypto.js'
 
 /** A device that has published a key package. `key` is its signature key, and `identity` has signed it. */
-export interface PublishedDevice { device: string; key: string; identity?: IdentityKey | undefined }
+export interface PublishedDevice {
+  device: string
+  key: string
+  identity?: IdentityKey | undefined
+}
 
 /** What this device knows about a user's identity, including its own user's. Persisted; keys are in hexadecimal. */
 export interface Contact {
@@ -33,18 +37,26 @@ export interface Contact {
   signedOut?: PublishedDevice[] | undefined
 }
 
-export function isOutdated({ outdated, keys }: Contact): boolean { return outdated === true || keys.length > 0 }
+export function isOutdated({ outdated, keys }: Contact): boolean {
+  return outdated === true || keys.length > 0
+}
 
 /** Whether the row has a key or an outdated verification, and not just the time of its removal. */
-export function hasVerification(contact: Contact): boolean { return contact.publicKey !== undefined || isOutdated(contact) }
+export function hasVerification(contact: Contact): boolean {
+  return contact.publicKey !== undefined || isOutdated(contact)
+}
 
 export function keyPairOf(own: Contact | undefined): IdentityKeyPair | undefined {
-  return own?.publicKey && own.privateKey ? { publicKey: own.publicKey, privateKey: own.privateKey, createdAt: own.changedAt } : undefined
+  return own?.publicKey && own.privateKey
+    ? { publicKey: own.publicKey, privateKey: own.privateKey, createdAt: own.changedAt }
+    : undefined
 }
 
 /** Returns the latest identity among a user's devices. */
 export function currentIdentity(devices: PublishedDevice[] = []): IdentityKey | undefined {
-  return devices.flatMap(({ identity }) => identity ?? []).sort((a, b) => (isLater(a, b) ? -1 : 1))[0]
+  return devices
+    .flatMap(({ identity }) => identity ?? [])
+    .sort((a, b) => (isLater(a, b) ? -1 : 1))[0]
 }
 
 /** Returns the own user's key pair, unless another device has published a later identity. */
@@ -54,7 +66,9 @@ export function currentKeyPair(own: Contact | undefined): IdentityKeyPair | unde
   return pair && current && isLater(current, pair) ? undefined : pair
 }
 
-export function isSameDevice(a: PublishedDevice, b: PublishedDevice): boolean { return a.device === b.device && a.key === b.key }
+export function isSameDevice(a: PublishedDevice, b: PublishedDevice): boolean {
+  return a.device === b.device && a.key === b.key
+}
 
 /** A snapshot of the stored contacts. */
 export class Trust {
@@ -63,17 +77,34 @@ export class Trust {
   readonly #verified: Map<string, Contact>
 
   /** `ownKey` returns this device's signature key, once it has one. */
-  constructor(private readonly me: string, contacts: Contact[], private readonly ownKey: () => Uint8Array | undefined) {
+  constructor(
+    private readonly me: string,
+    contacts: Contact[],
+    private readonly ownKey: () => Uint8Array | undefined,
+  ) {
     this.#own = contacts.find(({ user }) => user === me)
-    this.#verified = new Map(contacts.filter((contact) => contact.user !== me && hasVerification(contact)).map((contact) => [contact.user, contact]))
+    this.#verified = new Map(
+      contacts
+        .filter((contact) => contact.user !== me && hasVerification(contact))
+        .map((contact) => [contact.user, contact]),
+    )
   }
 
   /** Whether the device is this one, or the trusted key of its user has signed it. */
   isApproved(device: UnapprovedDevice): boolean {
     const ownKey = device.user === this.me && this.ownKey()
     if (ownKey && device.key === toHex(ownKey)) return true
-    const { publicKey, published = [], signedOut = [] } = (device.user === this.me ? this.#own : this.#verified.get(device.user)) ?? {}
-    return publicKey !== undefined && [...published, ...signedOut].some((known) => isSameDevice(known, device) && known.identity?.publicKey === publicKey)
+    const {
+      publicKey,
+      published = [],
+      signedOut = [],
+    } = (device.user === this.me ? this.#own : this.#verified.get(device.user)) ?? {}
+    return (
+      publicKey !== undefined &&
+      [...published, ...signedOut].some(
+        (known) => isSameDevice(known, device) && known.identity?.publicKey === publicKey,
+      )
+    )
   }
 
   /** Returns the users whose devices need approval in a conversation: its verified users and, if there is one, this user. */
@@ -88,25 +119,34 @@ export class Trust {
   unapprovedLeaves(group: StoredGroup): UnapprovedDevice[] {
     const users = new Set(this.checkedUsers(group))
     if (users.size === 0) return []
-    return devicesOf(group).filter(({ user }) => users.has(user)).map(withHexKey).filter((device) => !this.isApproved(device))
+    return devicesOf(group)
+      .filter(({ user }) => users.has(user))
+      .map(withHexKey)
+      .filter((device) => !this.isApproved(device))
   }
 
   /** Returns the sender of a message if it needs approval and lacks it. It may have a leaf only in an earlier epoch. */
   unapprovedSender(group: StoredGroup, sender: DeviceKey): UnapprovedDevice | undefined {
-    const isChecked = sender.user === this.me ? this.checkedUsers(group).length > 0 : this.#verified.has(sender.user)
+    const isChecked =
+      sender.user === this.me
+        ? this.checkedUsers(group).length > 0
+        : this.#verified.has(sender.user)
     return isChecked && !this.isApproved(withHexKey(sender)) ? withHexKey(sender) : undefined
   }
 
   /** Returns the users because of whom nothing may be encrypted, ordered by id. */
   pausedBy(group: StoredGroup): string[] {
     const outdated = this.checkedUsers(group).filter((user) => this.#isOutdated(user))
-    return [...new Set([...outdated, ...this.unapprovedLeaves(group).map(({ user }) => user)])].sort()
+    return [
+      ...new Set([...outdated, ...this.unapprovedLeaves(group).map(({ user }) => user)]),
+    ].sort()
   }
 
   /** Returns the state of each other user who has a device in a conversation or is a verified member, ordered by id. */
   members(group: StoredGroup): MemberVerification[] {
     const devices = new Map<string, string[]>(this.checkedUsers(group).map((user) => [user, []]))
-    for (const { user, device } of devicesOf(group)) devices.set(user, [...(devices.get(user) ?? []), device])
+    for (const { user, device } of devicesOf(group))
+      devices.set(user, [...(devices.get(user) ?? []), device])
     devices.delete(this.me)
     const paused = new Set(this.pausedBy(group))
     const stateOf = (user: string): MemberVerification['state'] => {
@@ -114,7 +154,9 @@ export class Trust {
       if (this.#isOutdated(user)) return 'changed'
       return paused.has(user) ? 'unapproved' : 'verified'
     }
-    return [...devices.keys()].sort().map((userId) => ({ userId, state: stateOf(userId), devices: devices.get(userId)! }))
+    return [...devices.keys()]
+      .sort()
+      .map((userId) => ({ userId, state: stateOf(userId), devices: devices.get(userId)! }))
   }
 
   #isOutdated(user: string): boolean {
@@ -123,4 +165,6 @@ export class Trust {
   }
 }
 
-function withHexKey({ user, device, key }: DeviceKey): UnapprovedDevice { return { user, device, key: toHex(key) } }
+function withHexKey({ user, device, key }: DeviceKey): UnapprovedDevice {
+  return { user, device, key: toHex(key) }
+}

@@ -2,7 +2,19 @@
 
 import { describe, expect, test } from 'vitest'
 import type { Client } from '../client.js'
-import { announced, eventually, node, open, peerOf, send, signIn, start, startNode, texts, view } from '../keys/fake-clients.js'
+import {
+  announced,
+  eventually,
+  node,
+  open,
+  peerOf,
+  send,
+  signIn,
+  start,
+  startNode,
+  texts,
+  view,
+} from '../keys/fake-clients.js'
 import { runUntilIdle, TestDevice } from '../keys/fake-cluster.js'
 import type { Message } from '../records.js'
 import { memoryStorage } from '../storage/memory.js'
@@ -52,24 +64,50 @@ async function lie(client: Client, frame: ServerFrame): Promise<void> {
   const { conversation } = await view(client)
   const delivered = conversation.deliveredToAll + 1
   node.broadcast(frame)
-  node.broadcast({ type: 'status', conversation: conversation.id, delivered, read: 0, unreadable: [] })
+  node.broadcast({
+    type: 'status',
+    conversation: conversation.id,
+    delivered,
+    read: 0,
+    unreadable: [],
+  })
   await eventually(async () => (await view(client)).conversation.deliveredToAll).toBe(delivered)
 }
 
-test.each([['a direct conversation', undefined], ['a group', ['anna', 'ben']]])('a new device pauses both sides of %s until it is approved', async (_, members) => {
+test.each([
+  ['a direct conversation', undefined],
+  ['a group', ['anna', 'ben']],
+])('a new device pauses both sides of %s until it is approved', async (_, members) => {
   const { anna, ben } = await startVerified(members)
   const number = await numberOf(anna)
   const phone = await signIn('ben')
-  await eventually(() => shown(anna)).toEqual({ state: 'unapproved', verified: false, pausedBy: ['ben'], warnings: ['ben'] })
-  await eventually(() => shown(ben)).toEqual({ state: 'verified', verified: false, pausedBy: ['ben'], warnings: ['ben'] })
-  const held = [send(anna, 'held'), anna.react({ conversation: node.log.id, seq: 2 }, '🙂'), send(ben, 'held')]
+  await eventually(() => shown(anna)).toEqual({
+    state: 'unapproved',
+    verified: false,
+    pausedBy: ['ben'],
+    warnings: ['ben'],
+  })
+  await eventually(() => shown(ben)).toEqual({
+    state: 'verified',
+    verified: false,
+    pausedBy: ['ben'],
+    warnings: ['ben'],
+  })
+  const held = [
+    send(anna, 'held'),
+    anna.react({ conversation: node.log.id, seq: 2 }, '🙂'),
+    send(ben, 'held'),
+  ]
   await send(phone, 'passes')
-  for (const client of [anna, ben]) await eventually(() => texts(client)).toEqual(['first', 'passes'])
+  for (const client of [anna, ben])
+    await eventually(() => texts(client)).toEqual(['first', 'passes'])
   expect(node.log.messages).toHaveLength(4)
 
   const code = await codeOf(phone)
   expect(await numberOf(phone)).toBeUndefined()
-  await expect(phone.verify(peerOf(phone), number!, 'anna')).rejects.toMatchObject({ code: 'device_not_approved' })
+  await expect(phone.verify(peerOf(phone), number!, 'anna')).rejects.toMatchObject({
+    code: 'device_not_approved',
+  })
   await expect(phone.identity.approve(code)).rejects.toMatchObject({ code: 'device_not_approved' })
   await expect(anna.identity.approve(code)).rejects.toMatchObject({ code: 'wrong_approval_code' })
   await expect(ben.identity.approve('1234')).rejects.toMatchObject({ code: 'invalid_request' })
@@ -77,7 +115,11 @@ test.each([['a direct conversation', undefined], ['a group', ['anna', 'ben']]])(
   await phone.identity.approved()
   await Promise.all(held)
   await eventually(() => texts(phone)).toEqual(['(before)', 'passes', 'held', 'held'])
-  expect([await shown(anna), await shown(ben), await numberOf(phone)]).toEqual([VERIFIED, VERIFIED, number])
+  expect([await shown(anna), await shown(ben), await numberOf(phone)]).toEqual([
+    VERIFIED,
+    VERIFIED,
+    number,
+  ])
 })
 
 test('a device that was there before the comparison reads nothing after it', async () => {
@@ -89,14 +131,17 @@ test('a device that was there before the comparison reads nothing after it', asy
   await send(anna, 'first')
   for (const client of [ben, extra]) await eventually(() => texts(client)).toEqual(['first'])
   await compare(anna, ben)
-  for (const client of [anna, ben]) expect(await shown(client)).toMatchObject({ verified: false, pausedBy: ['ben'] })
+  for (const client of [anna, ben])
+    expect(await shown(client)).toMatchObject({ verified: false, pausedBy: ['ben'] })
 
   const held = [send(anna, 'secret'), send(ben, 'secret')]
   await extra.close()
   node.log.packages.delete(`ben/${THIRD_DEVICE}`)
   await Promise.all(held)
   expect(node.log.messages[2]?.sealed?.handshake, 'the removal precedes the messages').toBeDefined()
-  expect((await anna.verifications(peerOf(anna)).load()).members[0]?.devices).not.toContain(THIRD_DEVICE)
+  expect((await anna.verifications(peerOf(anna)).load()).members[0]?.devices).not.toContain(
+    THIRD_DEVICE,
+  )
   expect(await shown(anna)).toEqual({ ...VERIFIED, verified: false, warnings: ['ben'] })
   await anna.dismissWarnings(peerOf(anna))
   expect(await shown(anna)).toEqual(VERIFIED)
@@ -122,7 +167,9 @@ test('after a reset, contacts verify again and other devices need approval', asy
   const phone = await signIn('ben')
   await phone.identity.reset()
   await eventually(() => shown(anna)).toMatchObject({ state: 'changed', pausedBy: ['ben'] })
-  await expect(anna.verify(peerOf(anna), oldNumber)).rejects.toMatchObject({ code: 'safety_number_changed' })
+  await expect(anna.verify(peerOf(anna), oldNumber)).rejects.toMatchObject({
+    code: 'safety_number_changed',
+  })
   expect((await ben.identity.refresh()).state).toBe('superseded')
   await compare(anna, phone)
   expect(await shown(anna)).toMatchObject({ state: 'unapproved' })
@@ -159,27 +206,36 @@ describe('a node that lies', () => {
     node.log.packages.clear()
     for (const [name, bytes] of packages) node.log.packages.set(name, bytes)
     expect(await numberOf(anna)).toBe(genuine)
-    expect(await shown(anna)).toMatchObject({ state: 'changed', verified: false, pausedBy: ['ben'] })
+    expect(await shown(anna)).toMatchObject({
+      state: 'changed',
+      verified: false,
+      pausedBy: ['ben'],
+    })
   })
 
-  test.each(['anna', 'ben'])('cannot hide a device of %s that joins, writes and leaves while the client is away', async (user) => {
-    const storage = memoryStorage()
-    const { anna, ben } = await startVerified(undefined, storage)
-    await anna.close()
-    const messages = await joinUnsigned(user)
-    node.log.packages.delete(`${user}/${FORGED_DEVICE}`)
-    await lie(ben, { type: 'deliver', messages })
-    await send(ben, 'after the removal')
-    const back = await open(storage)
-    await eventually(() => texts(back)).toEqual(['first', 'forged', 'after the removal'])
-    expect(await shown(back)).toEqual({ ...VERIFIED, verified: false, warnings: [user] })
-  })
+  test.each(['anna', 'ben'])(
+    'cannot hide a device of %s that joins, writes and leaves while the client is away',
+    async (user) => {
+      const storage = memoryStorage()
+      const { anna, ben } = await startVerified(undefined, storage)
+      await anna.close()
+      const messages = await joinUnsigned(user)
+      node.log.packages.delete(`${user}/${FORGED_DEVICE}`)
+      await lie(ben, { type: 'deliver', messages })
+      await send(ben, 'after the removal')
+      const back = await open(storage)
+      await eventually(() => texts(back)).toEqual(['first', 'forged', 'after the removal'])
+      expect(await shown(back)).toEqual({ ...VERIFIED, verified: false, warnings: [user] })
+    },
+  )
 
   test('cannot hide the sender of a message behind an invalid handshake', async () => {
     const { anna } = await startVerified()
     const messages = await joinUnsigned('ben')
     node.log.packages.delete(`ben/${FORGED_DEVICE}`)
-    node.log.tamper((handshake, previous) => { handshake.groupInfo = previous.groupInfo })
+    node.log.tamper((handshake, previous) => {
+      handshake.groupInfo = previous.groupInfo
+    })
     await lie(anna, { type: 'deliver', messages })
     await send(anna, 'with new keys')
     expect(await texts(anna)).toContain('forged')
@@ -192,11 +248,19 @@ describe('a node that lies', () => {
     await anna.close()
     const store = new Store(storage)
     const { changedAt, published } = (await store.contacts.get('ben'))!
-    const decoys = Array.from({ length: 20 }, (_, at) => ({ ...published![0]!, user: 'ben', key: `${10 + at}` }))
-    const unapproved = new Map([[node.log.id, [...decoys, { user: 'ben', device: FORGED_DEVICE, key: 'ff' }]]])
+    const decoys = Array.from({ length: 20 }, (_, at) => ({
+      ...published![0]!,
+      user: 'ben',
+      key: `${10 + at}`,
+    }))
+    const unapproved = new Map([
+      [node.log.id, [...decoys, { user: 'ben', device: FORGED_DEVICE, key: 'ff' }]],
+    ])
     await store.record([{ type: 'keys', rows: await store.keys(), unapproved }], 'anna', '')
     await store.contacts.saveListing('anna', { user: 'ben', asOf: changedAt, devices: decoys })
-    expect((await store.conversation(node.log.id))?.unapprovedDevices).toMatchObject([{ device: FORGED_DEVICE }])
+    expect((await store.conversation(node.log.id))?.unapprovedDevices).toMatchObject([
+      { device: FORGED_DEVICE },
+    ])
   })
 
   test('cannot remove the notice or the warning', async () => {
@@ -206,13 +270,29 @@ describe('a node that lies', () => {
     const handshake = messages[0]!
     const { conversation, seq } = handshake
     await lie(anna, { type: 'deliver', messages })
-    const copies = [{ silent: true, sealed: { epoch: 1, message: Uint8Array.of(1) } }, { deleted: true, sealed: undefined }, { text: 'plain', sealed: undefined }, {}]
-    const frames = copies.map((copy): ServerFrame => ({ type: 'deliver', messages: [{ ...handshake, ...copy }] }))
-    frames.push({ type: 'changes', changes: [{ conversation, number: 1, after: seq, by: 'ben', at: 0, what: { kind: 'deleted', seq } }] })
+    const copies = [
+      { silent: true, sealed: { epoch: 1, message: Uint8Array.of(1) } },
+      { deleted: true, sealed: undefined },
+      { text: 'plain', sealed: undefined },
+      {},
+    ]
+    const frames = copies.map((copy): ServerFrame => ({
+      type: 'deliver',
+      messages: [{ ...handshake, ...copy }],
+    }))
+    frames.push({
+      type: 'changes',
+      changes: [
+        { conversation, number: 1, after: seq, by: 'ben', at: 0, what: { kind: 'deleted', seq } },
+      ],
+    })
     for (const frame of frames) {
       await lie(anna, frame)
       expect(await announced(anna)).toEqual([{ user: 'anna', device: FORGED_DEVICE }])
-      expect((await view(anna)).messages[seq - 1]).toMatchObject({ encryption: 'keys', deleted: false })
+      expect((await view(anna)).messages[seq - 1]).toMatchObject({
+        encryption: 'keys',
+        deleted: false,
+      })
     }
     // Another chain makes the client discard the history and its keys.
     await lie(anna, { type: 'deliver', messages: [{ ...handshake, chain: 'bb' }] })
@@ -223,13 +303,26 @@ describe('a node that lies', () => {
     const { anna, ben } = await startVerified()
     await ben.close()
     const what = { kind: 'added' as const, members: ['eve'] }
-    await lie(anna, { type: 'changes', changes: [{ conversation: node.log.id, number: 1, after: 2, by: 'ben', at: 0, what }] })
+    await lie(anna, {
+      type: 'changes',
+      changes: [{ conversation: node.log.id, number: 1, after: 2, by: 'ben', at: 0, what }],
+    })
     node.log.members.push('eve')
     const eve = new TestDevice(node.log, 'eve', FORGED_DEVICE)
     await eve.list()
     await runUntilIdle(eve)
     const { step } = eve.row.note
-    const draft = { conversation: node.log.id, peer: eve.peer, order: 0, place: 0, text: '', replyTo: 0, files: [], at: 0, tried: true }
+    const draft = {
+      conversation: node.log.id,
+      peer: eve.peer,
+      order: 0,
+      place: 0,
+      text: '',
+      replyTo: 0,
+      files: [],
+      at: 0,
+      tried: true,
+    }
     node.log.append('eve', FORGED_DEVICE, { ...draft, id: step!.id, sealed: step! })
     await lie(anna, { type: 'deliver', messages: node.log.messages.slice(2) })
     expect(await announced(anna)).toMatchObject([{ user: 'eve' }])

@@ -16,12 +16,31 @@ const APPROVAL_POLL_MS = 2_000
 const PUBLISH_POLL_MS = 250
 const PUBLISH_TIMEOUT_MS = 30_000
 
-const NOT_APPROVED = localProblem('device_not_approved', 'This device is not approved. Approve it on another device or with the recovery key, or reset your identity.')
-const WRONG_CODE = localProblem('wrong_approval_code', 'None of your devices shows this code. Check it for typing errors.')
-const NO_IDENTITY = localProblem('no_identity', 'This user cannot be verified yet. They need an approved device with a current client.')
-const STALE_NUMBER = localProblem('safety_number_changed', 'This is not the current safety number. Compare the current one.')
-const NOT_PUBLISHED = localProblem('unavailable', 'The change is saved, and takes effect once this device is connected.', { unknown: true })
-const CANNOT_SUPERSEDE = localProblem('conflict', 'Another of your devices blocks a reset. Sign out the devices that you do not know.')
+const NOT_APPROVED = localProblem(
+  'device_not_approved',
+  'This device is not approved. Approve it on another device or with the recovery key, or reset your identity.',
+)
+const WRONG_CODE = localProblem(
+  'wrong_approval_code',
+  'None of your devices shows this code. Check it for typing errors.',
+)
+const NO_IDENTITY = localProblem(
+  'no_identity',
+  'This user cannot be verified yet. They need an approved device with a current client.',
+)
+const STALE_NUMBER = localProblem(
+  'safety_number_changed',
+  'This is not the current safety number. Compare the current one.',
+)
+const NOT_PUBLISHED = localProblem(
+  'unavailable',
+  'The change is saved, and takes effect once this device is connected.',
+  { unknown: true },
+)
+const CANNOT_SUPERSEDE = localProblem(
+  'conflict',
+  'Another of your devices blocks a reset. Sign out the devices that you do not know.',
+)
 
 export interface VerifierHost {
   readonly source: ChangeSource & { readonly userId: string | undefined }
@@ -39,9 +58,15 @@ export class Verifier {
 
   constructor(private readonly host: VerifierHost) {
     this.#directory = new DeviceDirectory(host.store, host.rest, host.onChanged)
-    const { subscribe, getSnapshot, load } = new LiveQuery<IdentityStatus>(host.source, { state: 'unknown', devices: [], loading: true }, () => this.#status())
+    const { subscribe, getSnapshot, load } = new LiveQuery<IdentityStatus>(
+      host.source,
+      { state: 'unknown', devices: [], loading: true },
+      () => this.#status(),
+    )
     this.identity = {
-      subscribe, getSnapshot, load,
+      subscribe,
+      getSnapshot,
+      load,
       refresh: async () => {
         await this.#refresh(host.requireUser())
         return this.#status()
@@ -52,14 +77,17 @@ export class Verifier {
     }
   }
 
-  async safetyNumber(user: string): Promise<string | undefined> { return (await this.#compare(user)).number }
+  async safetyNumber(user: string): Promise<string | undefined> {
+    return (await this.#compare(user)).number
+  }
 
   async verify(user: string, compared: string): Promise<void> {
     const me = this.host.requireUser()
     const { own, devices, number } = await this.#compare(user)
     if (!own) throw new SynodError(NOT_APPROVED)
     if (!number) throw new SynodError(NO_IDENTITY)
-    if (number.replaceAll(' ', '') !== compared.replace(/\s/g, '')) throw new SynodError(STALE_NUMBER)
+    if (number.replaceAll(' ', '') !== compared.replace(/\s/g, ''))
+      throw new SynodError(STALE_NUMBER)
     await this.host.store.setVerification(me, user, devices.map(toPublished), Date.now())
     this.host.onChanged()
   }
@@ -69,7 +97,10 @@ export class Verifier {
     const [devices] = await Promise.all([this.#refresh(user), this.#refresh(me)])
     const own = currentKeyPair(await this.host.store.get(me))
     const other = currentIdentity(devices)
-    const number = own && other && safetyNumber({ user: me, publicKey: own.publicKey }, { user, publicKey: other.publicKey })
+    const number =
+      own &&
+      other &&
+      safetyNumber({ user: me, publicKey: own.publicKey }, { user, publicKey: other.publicKey })
     return { own, devices, number }
   }
 
@@ -85,34 +116,51 @@ export class Verifier {
     const pair = currentKeyPair(own)
     const current = pair ?? currentIdentity(own.published)
     const devices = (own.published ?? []).map(({ device, identity }) => {
-      return { deviceId: device, approved: identity !== undefined && identity.publicKey === current?.publicKey }
+      return {
+        deviceId: device,
+        approved: identity !== undefined && identity.publicKey === current?.publicKey,
+      }
     })
     if (pair) return { state: 'approved', devices, loading: false }
-    return { state: keyPairOf(own) ? 'superseded' : 'unapproved', approvalCode: approval.code, devices, loading: false }
+    return {
+      state: keyPairOf(own) ? 'superseded' : 'unapproved',
+      approvalCode: approval.code,
+      devices,
+      loading: false,
+    }
   }
 
   async #approve(code: string): Promise<void> {
     const me = this.host.requireUser()
     const approvalId = approvalIdOf(code)
-    const isAwaited = (devices: ListedDevice[]) => devices.some((device) => device.approvalId === approvalId)
+    const isAwaited = (devices: ListedDevice[]) =>
+      devices.some((device) => device.approvalId === approvalId)
     const devices = await this.#refresh(me)
     const own = currentKeyPair(await this.host.store.get(me))
     if (!own) throw new SynodError(NOT_APPROVED)
     if (!isAwaited(devices)) throw new SynodError(WRONG_CODE)
     const data = await encryptGrant(me, code, own)
     await this.host.store.addGrant(me, { approvalId, data })
-    await this.#publish((listed) => !isAwaited(listed) || listed.some(({ grants }) => grants.includes(data)))
+    await this.#publish(
+      (listed) => !isAwaited(listed) || listed.some(({ grants }) => grants.includes(data)),
+    )
   }
 
   async #reset(): Promise<void> {
     const me = this.host.requireUser()
     const published = currentIdentity(await this.#refresh(me))
     const stored = keyPairOf(await this.host.store.get(me))
-    const createdAt = Math.max(Date.now(), (published?.createdAt ?? 0) + 1, (stored?.createdAt ?? 0) + 1)
+    const createdAt = Math.max(
+      Date.now(),
+      (published?.createdAt ?? 0) + 1,
+      (stored?.createdAt ?? 0) + 1,
+    )
     if (createdAt >= CREATED_AT_LIMIT) throw new SynodError(CANNOT_SUPERSEDE)
     const identity = await generateIdentity(createdAt)
     await this.host.store.setIdentity(me, identity)
-    await this.#publish((listed) => listed.some((device) => device.identity?.publicKey === identity.publicKey))
+    await this.#publish((listed) =>
+      listed.some((device) => device.identity?.publicKey === identity.publicKey),
+    )
   }
 
   /** Has the leader tab publish a stored change, and waits until the cluster lists it. */

@@ -15,9 +15,16 @@ export class DeviceWatcher {
   readonly #unapproved = new Map<ConversationId, UnapprovedDevice[]>()
   #seen = new Map<ConversationId, UnapprovedDevice[]>()
 
-  constructor(private readonly me: string, private readonly ownKey: () => Uint8Array | undefined) { this.#trust = new Trust(me, [], ownKey) }
+  constructor(
+    private readonly me: string,
+    private readonly ownKey: () => Uint8Array | undefined,
+  ) {
+    this.#trust = new Trust(me, [], ownKey)
+  }
 
-  get trust(): Trust { return this.#trust }
+  get trust(): Trust {
+    return this.#trust
+  }
 
   /** Returns whether the contacts changed. The caller then passes every group to `onTree`. */
   setContacts(contacts: Contact[]): boolean {
@@ -36,7 +43,9 @@ export class DeviceWatcher {
     else this.#unapproved.delete(group.id)
   }
 
-  onHandshake(group: StoredGroup): void { this.#record(group.id, this.#trust.unapprovedLeaves(group)) }
+  onHandshake(group: StoredGroup): void {
+    this.#record(group.id, this.#trust.unapprovedLeaves(group))
+  }
 
   onMessage(group: StoredGroup, sender: DeviceKey): void {
     const device = this.#trust.unapprovedSender(group, sender)
@@ -46,7 +55,9 @@ export class DeviceWatcher {
   #record(id: ConversationId, devices: UnapprovedDevice[]): void {
     if (devices.length === 0) return
     const all = [...(this.#seen.get(id) ?? []), ...devices]
-    this.#seen.set(id, [...new Map(all.map((item) => [`${item.user} ${item.device} ${item.key}`, item])).values()])
+    this.#seen.set(id, [
+      ...new Map(all.map((item) => [`${item.user} ${item.device} ${item.key}`, item])).values(),
+    ])
   }
 
   /** Returns the unapproved devices that were seen since the last call, to be persisted. */
@@ -57,11 +68,14 @@ export class DeviceWatcher {
   }
 
   /** Returns the users who have an unapproved leaf. */
-  unapprovedUsers(): Set<string> { return new Set([...this.#unapproved.values()].flat().map(({ user }) => user)) }
+  unapprovedUsers(): Set<string> {
+    return new Set([...this.#unapproved.values()].flat().map(({ user }) => user))
+  }
 
   /** Returns the conversations in which `user` has an unapproved leaf that is not among `published`. */
   withSignedOutLeaves(user: string, published: PublishedDevice[]): ConversationId[] {
-    const isSignedOut = (leaf: UnapprovedDevice) => leaf.user === user && !published.some((device) => isSameDevice(device, leaf))
+    const isSignedOut = (leaf: UnapprovedDevice) =>
+      leaf.user === user && !published.some((device) => isSameDevice(device, leaf))
     return [...this.#unapproved].filter(([, leaves]) => leaves.some(isSignedOut)).map(([id]) => id)
   }
 }

@@ -2,10 +2,25 @@
 
 import { SvelteMap } from 'svelte/reactivity'
 import {
-  isValidId, SynodError, type Client, type ConnectionState, type Conversation, type Message, type MessageRef, type Peer, type PendingMessage, type Presence,
-  type Timeline, type TimelineSnapshot,
+  isValidId,
+  SynodError,
+  type Client,
+  type ConnectionState,
+  type Conversation,
+  type Message,
+  type MessageRef,
+  type Peer,
+  type PendingMessage,
+  type Presence,
+  type Timeline,
+  type TimelineSnapshot,
 } from '@synod/sdk'
-import { timeline, wasSetToDisappear, type TimelineInput, type TimelineItem } from './conversation/timeline'
+import {
+  timeline,
+  wasSetToDisappear,
+  type TimelineInput,
+  type TimelineItem,
+} from './conversation/timeline'
 import { Backup } from './encryption/backup.svelte'
 import { formatProblem, messageSummary } from './format'
 import { t } from './i18n'
@@ -35,7 +50,10 @@ export class Chat {
   /** Disconnected for long enough to show it. */
   showOffline = $state(false)
   /** Nodes answer, but none can serve. */
-  readonly isUnavailable = $derived(this.connection.error?.code === 'unavailable' && (this.showOffline || this.connection.status === 'online'))
+  readonly isUnavailable = $derived(
+    this.connection.error?.code === 'unavailable' &&
+      (this.showOffline || this.connection.status === 'online'),
+  )
   presence = $state.raw<Record<string, Presence | undefined>>({})
   /** By conversation. */
   readonly typing = new SvelteMap<string, string>()
@@ -44,7 +62,9 @@ export class Chat {
   /** The token of the invitation link that the page was opened with. */
   invitation = $state('')
   /** What the user has yet to confirm. */
-  asking = $state.raw<{ action: 'delete' | 'report' | 'removeReaction'; message: Message } | undefined>()
+  asking = $state.raw<
+    { action: 'delete' | 'report' | 'removeReaction'; message: Message } | undefined
+  >()
   accountDeleted = $state(false)
   /** Text for screen readers. */
   announcement = $state('')
@@ -68,7 +88,9 @@ export class Chat {
   readonly atEnd = $derived(!this.view?.hasNewer)
   /** Messages in the visible range have yet to be fetched. */
   readonly hasGap = $derived(this.view?.loading ?? false)
-  readonly items: TimelineItem[] = $derived(this.view ? this.itemsOf(this.view, this.dividerSeq) : [])
+  readonly items: TimelineItem[] = $derived(
+    this.view ? this.itemsOf(this.view, this.dividerSeq) : [],
+  )
 
   readonly people: People
   readonly preferences: Preferences
@@ -76,7 +98,8 @@ export class Chat {
   readonly notifications: Notifications
   /** Resolves once the stored conversations have been read. */
   readonly ready: Promise<void>
-  #opened: { id: string; timeline: Timeline; unsubscribe(): void; filling?: 'older' | 'full' } | undefined
+  #opened:
+    { id: string; timeline: Timeline; unsubscribe(): void; filling?: 'older' | 'full' } | undefined
   #watched: { users: string; unsubscribe(): void } | undefined
   #offlineTimer: ReturnType<typeof setTimeout> | undefined
   #noticeTimer: ReturnType<typeof setTimeout> | undefined
@@ -88,16 +111,22 @@ export class Chat {
     this.preferences = new Preferences(client)
     this.backup = new Backup(client, this.preferences)
     this.notifications = new Notifications(this)
-    this.ready = new Promise((resolve) => client.conversations.subscribe(({ conversations, pending }) => {
-      this.conversations = conversations
-      this.waiting = pending
-      this.#watchPresence()
-      resolve()
-    }))
-    client.blocks.subscribe(({ users }) => { this.blocked = users })
+    this.ready = new Promise((resolve) =>
+      client.conversations.subscribe(({ conversations, pending }) => {
+        this.conversations = conversations
+        this.waiting = pending
+        this.#watchPresence()
+        resolve()
+      }),
+    )
+    client.blocks.subscribe(({ users }) => {
+      this.blocked = users
+    })
     client.on('session', () => this.#onSession())
     client.on('connection', (state) => this.#onConnection(state))
-    client.on('message', ({ message, own }) => { if (!own) this.#announce(message) })
+    client.on('message', ({ message, own }) => {
+      if (!own) this.#announce(message)
+    })
     client.on('typing', ({ conversation, user, typing }) => {
       if (typing) this.typing.set(conversation, user)
       else if (this.typing.get(conversation) === user) this.typing.delete(conversation)
@@ -122,7 +151,9 @@ export class Chat {
     this.connection = state
     if (state.status !== 'online') {
       // Further failed attempts do not restart the timer.
-      this.#offlineTimer ??= setTimeout(() => { this.showOffline = true }, OFFLINE_DELAY_MS)
+      this.#offlineTimer ??= setTimeout(() => {
+        this.showOffline = true
+      }, OFFLINE_DELAY_MS)
       return
     }
     clearTimeout(this.#offlineTimer)
@@ -132,42 +163,78 @@ export class Chat {
   }
 
   /** Picks up the blocks of the user's other devices. After a failure, the stored list applies. */
-  refreshBlocked(): void { this.client.blockedUsers().catch(() => {}) }
+  refreshBlocked(): void {
+    this.client.blockedUsers().catch(() => {})
+  }
 
   #watchPresence(): void {
-    const users = this.conversations.filter(({ peer }) => peer.kind === 'direct' && peer.name !== this.me).slice(0, WATCHED_MAX).map(({ peer }) => peer.name).sort()
+    const users = this.conversations
+      .filter(({ peer }) => peer.kind === 'direct' && peer.name !== this.me)
+      .slice(0, WATCHED_MAX)
+      .map(({ peer }) => peer.name)
+      .sort()
     const previous = this.#watched
     if (previous?.users === users.join(' ')) return
     const { subscribe, getSnapshot } = this.client.presence(users)
     this.presence = getSnapshot()
-    this.#watched = { users: users.join(' '), unsubscribe: subscribe((presence) => { this.presence = presence }) }
+    this.#watched = {
+      users: users.join(' '),
+      unsubscribe: subscribe((presence) => {
+        this.presence = presence
+      }),
+    }
     previous?.unsubscribe()
   }
 
   #announce(message: Message): void {
-    if (message.conversation !== this.open?.id || !this.atEnd || this.#incoming.push(message) > 1) return
+    if (message.conversation !== this.open?.id || !this.atEnd || this.#incoming.push(message) > 1)
+      return
     queueMicrotask(() => {
-      const lines = this.#incoming.splice(0).slice(0, ANNOUNCED_MAX)
-        .map((one) => t('log.announcement', { sender: this.nameOf(one.sender), text: messageSummary(one, this) }))
+      const lines = this.#incoming
+        .splice(0)
+        .slice(0, ANNOUNCED_MAX)
+        .map((one) =>
+          t('log.announcement', {
+            sender: this.nameOf(one.sender),
+            text: messageSummary(one, this),
+          }),
+        )
       this.announcement = lines.join('. ')
     })
   }
 
   /** Returns a user's display name, or the id until the name is known. Reactive. */
-  nameOf(userId: string): string { return this.people.nameOf(userId) }
+  nameOf(userId: string): string {
+    return this.people.nameOf(userId)
+  }
 
   /** Returns a user's name with the id, for a sentence in which it matters who is meant. Reactive. */
-  labelOf(userId: string): string { return this.people.labelOf(userId) }
+  labelOf(userId: string): string {
+    return this.people.labelOf(userId)
+  }
 
   /** Returns a conversation's title: a group's name, or the other user's. Reactive. */
-  titleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.nameOf(peer.name) : title }
+  titleOf({ peer, title }: Conversation): string {
+    return peer.kind === 'direct' ? this.nameOf(peer.name) : title
+  }
 
   /** Returns the text in which a search for a conversation looks. Reactive. */
-  searchableTitleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.labelOf(peer.name) : title }
+  searchableTitleOf({ peer, title }: Conversation): string {
+    return peer.kind === 'direct' ? this.labelOf(peer.name) : title
+  }
 
   /** Returns what a log shows for the conversation's window or for a thread. */
-  itemsOf(view: Omit<TimelineInput, 'me' | 'online' | 'dividerSeq' | 'labelOf'>, dividerSeq = 0): TimelineItem[] {
-    return timeline({ ...view, me: this.me, online: this.online, labelOf: (user) => this.labelOf(user), dividerSeq })
+  itemsOf(
+    view: Omit<TimelineInput, 'me' | 'online' | 'dividerSeq' | 'labelOf'>,
+    dividerSeq = 0,
+  ): TimelineItem[] {
+    return timeline({
+      ...view,
+      me: this.me,
+      online: this.online,
+      labelOf: (user) => this.labelOf(user),
+      dividerSeq,
+    })
   }
 
   /** Opens a conversation through the URL fragment, so that the back button works. `replace` drops the current URL. */
@@ -180,7 +247,9 @@ export class Chat {
   /** Opens a conversation at a message, fetching its surroundings if needed. */
   async seek({ conversation, seq }: MessageRef): Promise<void> {
     // Right after sign-in, search can work before the list is loaded.
-    const row = (await this.client.conversations.load()).conversations.find(({ id }) => id === conversation)
+    const row = (await this.client.conversations.load()).conversations.find(
+      ({ id }) => id === conversation,
+    )
     if (!row) return
     this.show(row.peer)
     this.#openFromUrl()
@@ -188,7 +257,12 @@ export class Chat {
     this.targetSeq = seq
     this.threadRoot = 0
     const found = await opened?.timeline.jumpTo(seq)
-    if (opened !== this.#opened || this.targetSeq !== seq || found?.messages.some((message) => message.seq === seq)) return
+    if (
+      opened !== this.#opened ||
+      this.targetSeq !== seq ||
+      found?.messages.some((message) => message.seq === seq)
+    )
+      return
     this.targetSeq = 0
     this.#showNotice(t('log.messageGone'))
     this.showLatest()
@@ -208,17 +282,31 @@ export class Chat {
       return
     }
     if (peer.kind === 'direct') this.client.profiles.refresh(peer.name)
-    const timeline = this.client.timeline(peer, { maxMessages: SHOWN_MAX, start: 'unread', hidesDeleted: wasSetToDisappear })
-    const unsubscribe = timeline.subscribe((view) => { this.view = view })
+    const timeline = this.client.timeline(peer, {
+      maxMessages: SHOWN_MAX,
+      start: 'unread',
+      hidesDeleted: wasSetToDisappear,
+    })
+    const unsubscribe = timeline.subscribe((view) => {
+      this.view = view
+    })
     this.#opened = { id, timeline, unsubscribe }
   }
 
-  loadOlder(): void { if (this.view?.hasOlder && !this.hasGap) void this.#opened?.timeline.loadOlder() }
-  loadNewer(): void { if (this.view?.hasNewer && !this.hasGap) void this.#opened?.timeline.loadNewer() }
-  showLatest(): void { void this.#opened?.timeline.jumpTo() }
+  loadOlder(): void {
+    if (this.view?.hasOlder && !this.hasGap) void this.#opened?.timeline.loadOlder()
+  }
+  loadNewer(): void {
+    if (this.view?.hasNewer && !this.hasGap) void this.#opened?.timeline.loadNewer()
+  }
+  showLatest(): void {
+    void this.#opened?.timeline.jumpTo()
+  }
   /** Until a newly opened conversation has its first snapshot, the log still shows the previous one. */
   markSeen(first: number, last: number): number {
-    return this.#opened && this.#opened.id === this.open?.id ? this.#opened.timeline.markSeen(first, last) : 0
+    return this.#opened && this.#opened.id === this.open?.id
+      ? this.#opened.timeline.markSeen(first, last)
+      : 0
   }
 
   /** Loads more messages when the viewport is not full. */
@@ -241,7 +329,9 @@ export class Chat {
       await call()
       return ''
     } catch (error) {
-      return error instanceof SynodError ? (texts[error.code] ?? formatProblem(error.problem)) : String(error)
+      return error instanceof SynodError
+        ? (texts[error.code] ?? formatProblem(error.problem))
+        : String(error)
     }
   }
 
@@ -254,7 +344,9 @@ export class Chat {
   #showNotice(notice: string): void {
     this.notice = notice
     clearTimeout(this.#noticeTimer)
-    this.#noticeTimer = setTimeout(() => { this.notice = '' }, NOTICE_MS)
+    this.#noticeTimer = setTimeout(() => {
+      this.notice = ''
+    }, NOTICE_MS)
   }
 }
 

@@ -19,7 +19,12 @@ test.each([
 })
 
 test('an initial is a whole grapheme cluster', () => {
-  expect(['🇩🇪 Berlin', '👩🏽‍💻 team', 'e\u0301cole', ''].map(initial)).toEqual(['🇩🇪', '👩🏽‍💻', 'E\u0301', ''])
+  expect(['🇩🇪 Berlin', '👩🏽‍💻 team', 'e\u0301cole', ''].map(initial)).toEqual([
+    '🇩🇪',
+    '👩🏽‍💻',
+    'E\u0301',
+    '',
+  ])
 })
 
 test('a date of another year names its year', () => {
@@ -32,5 +37,6 @@ test('a date of another year names its year', () => {
 
 test('a device whose clock is behind shows plain dates', () => {
   const [at, skew] = [Date.UTC(2026, 5, 10), 400 * 86_400_000]
-  for (const format of [formatDay, formatShortDate]) expect(format(at, at - skew)).toBe(format(at, at + skew))
+  for (const format of [formatDay, formatShortDate])
+    expect(format(at, at - skew)).toBe(format(at, at + skew))
 })

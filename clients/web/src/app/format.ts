@@ -1,6 +1,14 @@
 // Formatting of times, sizes, problems and messages for display.
 
-import { assetId, limitGraphemes, mediaInfo, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
+import {
+  assetId,
+  limitGraphemes,
+  mediaInfo,
+  type Attachment,
+  type Message,
+  type Problem,
+  type Presence,
+} from '@synod/sdk'
 import { safeFileName } from '../ui/download'
 import { isTextKey, t } from './i18n'
 import { plainText, type UserNames } from './message/markup'
@@ -30,21 +38,30 @@ export const formatNumber = (number: number): string => numbers.format(number)
 export const formatList = (items: string[]): string => list.format(items)
 
 export function formatUnread({ count, capped }: UnreadCount): string {
-  return capped || count > UNREAD_SHOWN_MAX ? t('sidebar.moreThan', { count: Math.min(count, UNREAD_SHOWN_MAX) }) : formatNumber(count)
+  return capped || count > UNREAD_SHOWN_MAX
+    ? t('sidebar.moreThan', { count: Math.min(count, UNREAD_SHOWN_MAX) })
+    : formatNumber(count)
 }
 
-const isSameYear = (one: number, other: number) => new Date(one).getFullYear() === new Date(other).getFullYear()
+const isSameYear = (one: number, other: number) =>
+  new Date(one).getFullYear() === new Date(other).getFullYear()
 
 /** Formats a time compactly, for lists. */
 export function formatShortDate(at: number, now = Date.now()): string {
   if (at === 0) return ''
   if (new Date(at).toDateString() === new Date(now).toDateString()) return clock.format(at)
-  return at < now && now - at < 6 * DAY_MS ? weekday.format(at) : (isSameYear(at, now) ? date : dateWithYear).format(at)
+  return at < now && now - at < 6 * DAY_MS
+    ? weekday.format(at)
+    : (isSameYear(at, now) ? date : dateWithYear).format(at)
 }
 
 export function formatDay(at: number, now = Date.now()): string {
-  const days = Math.round((new Date(at).setHours(12, 0, 0, 0) - new Date(now).setHours(12, 0, 0, 0)) / DAY_MS)
-  return days === 0 || days === -1 ? capitalize(relative.format(days, 'day')) : (isSameYear(at, now) ? long : longWithYear).format(at)
+  const days = Math.round(
+    (new Date(at).setHours(12, 0, 0, 0) - new Date(now).setHours(12, 0, 0, 0)) / DAY_MS,
+  )
+  return days === 0 || days === -1
+    ? capitalize(relative.format(days, 'day'))
+    : (isSameYear(at, now) ? long : longWithYear).format(at)
 }
 
 export function formatPresence(presence: Presence | undefined, now = Date.now()): string {
@@ -54,53 +71,95 @@ export function formatPresence(presence: Presence | undefined, now = Date.now())
   const minutes = Math.round((presence.lastSeen - now) / 60_000)
   if (minutes > -1) return t('presence.justNow')
   if (minutes > -60) return t('presence.ago', { ago: relative.format(minutes, 'minute') })
-  if (minutes > -24 * 60) return t('presence.ago', { ago: relative.format(Math.round(minutes / 60), 'hour') })
+  if (minutes > -24 * 60)
+    return t('presence.ago', { ago: relative.format(Math.round(minutes / 60), 'hour') })
   return t('presence.date', { date: formatShortDate(presence.lastSeen, now) })
 }
 
 export function formatSize(bytes: number): string {
-  const [size, unit] = bytes >= 1 << 30 ? [bytes / (1 << 30), 'gigabyte']
-    : bytes >= 1 << 20 ? [bytes / (1 << 20), 'megabyte'] : [Math.max(1, bytes / 1024), 'kilobyte']
-  return new Intl.NumberFormat(undefined, { style: 'unit', unit: unit as string, maximumFractionDigits: 1 }).format(size as number)
+  const [size, unit] =
+    bytes >= 1 << 30
+      ? [bytes / (1 << 30), 'gigabyte']
+      : bytes >= 1 << 20
+        ? [bytes / (1 << 20), 'megabyte']
+        : [Math.max(1, bytes / 1024), 'kilobyte']
+  return new Intl.NumberFormat(undefined, {
+    style: 'unit',
+    unit: unit as string,
+    maximumFractionDigits: 1,
+  }).format(size as number)
 }
 
 export function formatDuration(seconds: number): string {
-  const [size, unit] = seconds >= 86_400 ? [86_400, 'day'] : seconds >= 3_600 ? [3_600, 'hour'] : seconds >= 60 ? [60, 'minute'] : [1, 'second']
-  return new Intl.NumberFormat(undefined, { style: 'unit', unit: unit as string, unitDisplay: 'long', maximumFractionDigits: 1 }).format(seconds / (size as number))
+  const [size, unit] =
+    seconds >= 86_400
+      ? [86_400, 'day']
+      : seconds >= 3_600
+        ? [3_600, 'hour']
+        : seconds >= 60
+          ? [60, 'minute']
+          : [1, 'second']
+  return new Intl.NumberFormat(undefined, {
+    style: 'unit',
+    unit: unit as string,
+    unitDisplay: 'long',
+    maximumFractionDigits: 1,
+  }).format(seconds / (size as number))
 }
 
 /** Returns the catalogue's text for a problem's code, or else the server's own description. */
 export function formatProblem({ code, detail, field, expected }: Problem): string {
-  if (code === 'too_large' && field === 'files') return t('files.overLimit', { limit: formatSize(expected) })
+  if (code === 'too_large' && field === 'files')
+    return t('files.overLimit', { limit: formatSize(expected) })
   const key = `problem.${code}`
   return isTextKey(key) ? t(key) : `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}`
 }
 
 /** Returns a one-line summary, for previews and quotes. */
-export function messageSummary({ deleted, encryption, text, mentions, uris, attachments }: Message, names: UserNames): string {
+export function messageSummary(
+  { deleted, encryption, text, mentions, uris, attachments }: Message,
+  names: UserNames,
+): string {
   if (deleted) return t('preview.deleted')
   if (encryption === 'invalid') return t('preview.invalidHandshake')
   if (encryption && encryption !== 'opened') return t('preview.encrypted')
   if (!text && uris[0] && mediaInfo(uris[0]).voice) return t('voice.note')
-  return plainText({ text, mentions }, names) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
+  return (
+    plainText({ text, mentions }, names) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
+  )
 }
 
 /** Returns the first character of a name as a reader sees it, such as a whole flag, in upper case. */
-export const initial = (name: string): string => graphemes.segment(name).containing(0)?.segment.toUpperCase() ?? ''
+export const initial = (name: string): string =>
+  graphemes.segment(name).containing(0)?.segment.toUpperCase() ?? ''
 
 /**
  * Describes the file at `uri`; older messages do so in its fragment. The server cannot check an
  * encrypted message, so the name is cleaned here. The type has no parameters.
  */
-export function fileMetadata(uri: string, attachments: Attachment[] = []): { name: string; type: string; size: number } {
-  const { name = '', type = '', size } = attachments.find(({ asset }) => asset === assetId(uri))
-    ?? Object.fromEntries(new URLSearchParams(uri.split('#')[1] ?? ''))
-  return { name: cleanFileName(name), type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
+export function fileMetadata(
+  uri: string,
+  attachments: Attachment[] = [],
+): { name: string; type: string; size: number } {
+  const {
+    name = '',
+    type = '',
+    size,
+  } = attachments.find(({ asset }) => asset === assetId(uri)) ??
+  Object.fromEntries(new URLSearchParams(uri.split('#')[1] ?? ''))
+  return {
+    name: cleanFileName(name),
+    type: type.split(';')[0]!.trim().toLowerCase(),
+    size: Number(size) || 0,
+  }
 }
 
-export const cleanFileName = (name: string): string => limitGraphemes(safeFileName(name)) || t('attachment.unnamed')
+export const cleanFileName = (name: string): string =>
+  limitGraphemes(safeFileName(name)) || t('attachment.unnamed')
 
-function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }
+function capitalize(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1)
+}
 
 /** Wraps text in Unicode isolates, so that a right-to-left name cannot reorder the sentence around it. */
 export const isolate = (text: string): string => `\u2068${text}\u2069`

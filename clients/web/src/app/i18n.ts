@@ -3,7 +3,10 @@
 import { createTranslator } from '../i18n'
 import english from './locales/en.json'
 
-export const t = createTranslator(english, import.meta.glob('./locales/*.json', { eager: true, import: 'default' }))
+export const t = createTranslator(
+  english,
+  import.meta.glob('./locales/*.json', { eager: true, import: 'default' }),
+)
 
 /** Returns whether the catalogue has a key that was computed from outside data. */
 export const isTextKey = (key: string): key is keyof typeof english => Object.hasOwn(english, key)

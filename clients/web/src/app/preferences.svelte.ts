@@ -18,14 +18,19 @@ export class Preferences {
 
   constructor(private readonly client: Client) {
     client.on('session', () => this.#load())
-    addEventListener('storage', ({ key }) => { if (key === STORAGE_KEY) this.#load() })
+    addEventListener('storage', ({ key }) => {
+      if (key === STORAGE_KEY) this.#load()
+    })
     this.#load()
   }
 
   set(values: Partial<Values>): void {
     this.values = { ...this.values, ...values }
     try {
-      localStorage.setItem(STORAGE_KEY, JSON.stringify({ user: this.client.lastUserId, values: this.values }))
+      localStorage.setItem(
+        STORAGE_KEY,
+        JSON.stringify({ user: this.client.lastUserId, values: this.values }),
+      )
     } catch {
       // The storage is full or disabled, so the choice lasts until the page closes.
     }

@@ -11,7 +11,9 @@
   let token = $state(untrack(() => demoToken) ?? sessionStorage.getItem(STORAGE_KEY) ?? '')
   let wasRejected = $state(false)
 
-  $effect(() => (token ? sessionStorage.setItem(STORAGE_KEY, token) : sessionStorage.removeItem(STORAGE_KEY)))
+  $effect(() =>
+    token ? sessionStorage.setItem(STORAGE_KEY, token) : sessionStorage.removeItem(STORAGE_KEY),
+  )
 
   function signOut(isRejected: boolean) {
     token = ''

@@ -7,7 +7,8 @@
   const TOKEN_FILE = '~/.config/synod/contexts/NAME.operator'
   const INVITE_COMMAND = 'synod operator invite'
 
-  const { wasRejected, signIn }: { wasRejected: boolean; signIn: (token: string) => void } = $props()
+  const { wasRejected, signIn }: { wasRejected: boolean; signIn: (token: string) => void } =
+    $props()
   let input = $state('')
   let problem = $state(untrack(() => wasRejected) ? t('signIn.revoked') : '')
   let busy = $state(false)
@@ -22,7 +23,8 @@
       await new Api(token).call('get', '/v1/cluster')
       signIn(token)
     } catch (error) {
-      problem = error instanceof ApiError && error.status === 401 ? t('signIn.wrong') : errorText(error)
+      problem =
+        error instanceof ApiError && error.status === 401 ? t('signIn.wrong') : errorText(error)
     }
     busy = false
   }
@@ -34,7 +36,9 @@
   <form class="card" onsubmit={submit}>
     <img src="/icon.svg" alt="" width="56" height="56" />
     <h1>{t('console.title')}</h1>
-    <label class="field">{t('signIn.token')}<input bind:value={input} type="password" autocomplete="off" required /></label>
+    <label class="field">
+      {t('signIn.token')}<input bind:value={input} type="password" autocomplete="off" required />
+    </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
     <button class="main" disabled={busy}>{t('signIn.submit')}</button>
     <p class="soft small">{t('signIn.where')} <code>{TOKEN_FILE}</code></p>
@@ -43,9 +47,27 @@
 </main>
 
 <style>
-  main { display: grid; min-height: 100dvh; place-items: center; padding: 1rem; }
-  form { gap: 0.9rem; width: min(26rem, 100%); padding: 2rem; }
-  img { justify-self: center; }
-  h1 { font-size: 1.3rem; text-align: center; }
-  code { display: block; margin-top: 0.2rem; color: var(--ink); }
+  main {
+    display: grid;
+    min-height: 100dvh;
+    place-items: center;
+    padding: 1rem;
+  }
+  form {
+    gap: 0.9rem;
+    width: min(26rem, 100%);
+    padding: 2rem;
+  }
+  img {
+    justify-self: center;
+  }
+  h1 {
+    font-size: 1.3rem;
+    text-align: center;
+  }
+  code {
+    display: block;
+    margin-top: 0.2rem;
+    color: var(--ink);
+  }
 </style>

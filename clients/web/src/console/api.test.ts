@@ -1,7 +1,9 @@
 import { afterEach, expect, test, vi } from 'vitest'
 import { Api } from './api'
 
-afterEach(() => { vi.unstubAllGlobals() })
+afterEach(() => {
+  vi.unstubAllGlobals()
+})
 
 /** A page at `https://page` and five nodes, of which only `alive` answers. Records each request's host. */
 function setUp(alive: string, answer = () => Response.json({})) {
@@ -32,9 +34,15 @@ test('a write without an answer is not repeated', async () => {
 })
 
 test('a revoked token is reported, and a name cannot select another route', async () => {
-  const refusal = () => new Response('{"detail":"unknown"}', { status: 401, headers: { 'content-type': 'application/problem+json' } })
+  const refusal = () =>
+    new Response('{"detail":"unknown"}', {
+      status: 401,
+      headers: { 'content-type': 'application/problem+json' },
+    })
   const { api, hosts, onRejected } = setUp('page', refusal)
-  await expect(api.call('delete', '/v1/admin/users/{user}/sessions', { path: { user: '..' } })).rejects.toThrow('command line')
+  await expect(
+    api.call('delete', '/v1/admin/users/{user}/sessions', { path: { user: '..' } }),
+  ).rejects.toThrow('command line')
   await expect(api.call('get', '/v1/cluster')).rejects.toThrow('unknown')
   expect([hosts, onRejected.mock.calls.length]).toEqual([['page'], 1])
 })

@@ -17,10 +17,16 @@ const FALLBACKS_MAX = 3
 
 /** A failed request. `status` is 0 if no node answered. The message is for the operator. */
 export class ApiError extends Error {
-  constructor(readonly status: number, message: string) { super(message) }
+  constructor(
+    readonly status: number,
+    message: string,
+  ) {
+    super(message)
+  }
 }
 
-export const errorText = (error: unknown) => (error instanceof Error ? error.message : String(error))
+export const errorText = (error: unknown) =>
+  error instanceof Error ? error.message : String(error)
 
 /** Runs an action. Returns why it failed, or an empty string. */
 export const attempt = (action: () => Promise<unknown>) => action().then(() => '', errorText)
@@ -42,12 +48,16 @@ export class Api {
 
   /** Sets the `host:port` of the nodes to fail over to. The browser uses those whose certificate it trusts. */
   setNodes(addresses: string[]): void {
-    this.#nodes = addresses.filter((address) => /^[\w.:[\]-]+$/.test(address)).map((address) => `https://${address}`)
+    this.#nodes = addresses
+      .filter((address) => /^[\w.:[\]-]+$/.test(address))
+      .map((address) => `https://${address}`)
   }
 
   /** Sends a request and returns its JSON response. Rejects with an `ApiError`. */
   async call<Path extends keyof paths, M extends Method>(
-    method: M, path: Path, options: Pick<RequestOptions<Path, M>, 'path' | 'query' | 'body'> = {},
+    method: M,
+    path: Path,
+    options: Pick<RequestOptions<Path, M>, 'path' | 'query' | 'body'> = {},
   ): Promise<Result<Path, M>> {
     const target = buildTarget(path, options.path ?? {}, options.query ?? {})
     for (const origin of method === 'get' ? this.#readOrigins() : [this.#current]) {
@@ -63,10 +73,18 @@ export class Api {
   }
 
   /** Returns a file from the node that answered last. It may be large, so there is no timeout. Rejects with an `ApiError`. */
-  async download<Path extends keyof paths>(path: Path, options: Pick<RequestOptions<Path, 'get'>, 'path'>): Promise<Blob> {
+  async download<Path extends keyof paths>(
+    path: Path,
+    options: Pick<RequestOptions<Path, 'get'>, 'path'>,
+  ): Promise<Blob> {
     const url = this.#current + buildTarget(path, options.path ?? {}, {})
-    const unreachable = () => { throw new ApiError(0, t('error.unreachable')) }
-    const response = await fetch(url, { cache: 'no-store', headers: { authorization: `Bearer ${this.#token}` } }).catch(unreachable)
+    const unreachable = () => {
+      throw new ApiError(0, t('error.unreachable'))
+    }
+    const response = await fetch(url, {
+      cache: 'no-store',
+      headers: { authorization: `Bearer ${this.#token}` },
+    }).catch(unreachable)
     if (response.ok) return response.blob().catch(unreachable)
     if (response.status === 401) this.#onRejected()
     const { detail, title } = await response.json().catch(unreachable)
@@ -75,7 +93,10 @@ export class Api {
 
   #readOrigins(): Set<string> {
     const first = this.#failures % Math.max(1, this.#nodes.length)
-    const fallbacks = [...this.#nodes.slice(first), ...this.#nodes.slice(0, first)].slice(0, FALLBACKS_MAX)
+    const fallbacks = [...this.#nodes.slice(first), ...this.#nodes.slice(0, first)].slice(
+      0,
+      FALLBACKS_MAX,
+    )
     return new Set([this.#current, location.origin, ...fallbacks])
   }
 
@@ -83,11 +104,17 @@ export class Api {
   async #send(method: Method, url: string, body: unknown) {
     try {
       const response = await fetch(url, {
-        method: method.toUpperCase(), body: JSON.stringify(body), cache: 'no-store',
+        method: method.toUpperCase(),
+        body: JSON.stringify(body),
+        cache: 'no-store',
         signal: AbortSignal.timeout(method === 'get' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS),
-        headers: { authorization: `Bearer ${this.#token}`, ...(body !== undefined && { 'content-type': 'application/json' }) },
+        headers: {
+          authorization: `Bearer ${this.#token}`,
+          ...(body !== undefined && { 'content-type': 'application/json' }),
+        },
       })
-      if (!response.ok && response.headers.get('content-type') !== 'application/problem+json') return undefined
+      if (!response.ok && response.headers.get('content-type') !== 'application/problem+json')
+        return undefined
       const text = await response.text()
       return { status: response.status, json: text ? JSON.parse(text) : undefined }
     } catch {
@@ -97,13 +124,21 @@ export class Api {
 }
 
 /** Fills the placeholders of a path, and appends the query parameters that have a value. */
-function buildTarget(path: string, values: Record<string, unknown>, query: Record<string, unknown>): string {
+function buildTarget(
+  path: string,
+  values: Record<string, unknown>,
+  query: Record<string, unknown>,
+): string {
   const filled = path.replace(/{(\w+)}/g, (_, name: string) => {
     const value = String(values[name])
     // The browser would resolve these to another route.
     if (value === '.' || value === '..') throw new ApiError(400, t('error.dots'))
     return encodeURIComponent(value)
   })
-  const parameters = Object.entries(query).filter(([, value]) => value !== undefined && value !== '')
-  return parameters.length === 0 ? filled : `${filled}?${new URLSearchParams(parameters.map(([name, value]) => [name, String(value)]))}`
+  const parameters = Object.entries(query).filter(
+    ([, value]) => value !== undefined && value !== '',
+  )
+  return parameters.length === 0
+    ? filled
+    : `${filled}?${new URLSearchParams(parameters.map(([name, value]) => [name, String(value)]))}`
 }

@@ -5,7 +5,10 @@ import { formatList, t } from './text'
 
 export type Shard = Schemas['ShardInfo']
 export type Severity = 'down' | 'degraded' | 'notice'
-export interface Finding { severity: Severity; text: string }
+export interface Finding {
+  severity: Severity
+  text: string
+}
 
 /** The cluster as the answering node sees it. */
 export interface ClusterView {
@@ -14,11 +17,14 @@ export interface ClusterView {
   reports: Schemas['NodeReport'][]
 }
 
-export const isAlive = (view: ClusterView, id: number) => view.overview.nodes.some(({ node, alive }) => node === id && alive)
-export const reportOf = (view: ClusterView, id: number) => view.reports.find(({ node }) => node === id)
+export const isAlive = (view: ClusterView, id: number) =>
+  view.overview.nodes.some(({ node, alive }) => node === id && alive)
+export const reportOf = (view: ClusterView, id: number) =>
+  view.reports.find(({ node }) => node === id)
 
 /** The voters of the group's own membership, or of the cluster config if no replica answered. */
-const votersOf = (shard: Shard) => (shard.votersInForce.length > 0 ? shard.votersInForce : shard.voters)
+const votersOf = (shard: Shard) =>
+  shard.votersInForce.length > 0 ? shard.votersInForce : shard.voters
 
 export function hasQuorum(view: ClusterView, shard: Shard): boolean {
   return 2 * votersOf(shard).filter((node) => isAlive(view, node)).length > votersOf(shard).length
@@ -26,16 +32,21 @@ export function hasQuorum(view: ClusterView, shard: Shard): boolean {
 
 /** Returns the leader if it can commit. Replicas still name a leader that has died or lost its quorum. */
 export function leaderOf(view: ClusterView, shard: Shard): number | undefined {
-  return shard.leader != null && isAlive(view, shard.leader) && hasQuorum(view, shard) ? shard.leader : undefined
+  return shard.leader != null && isAlive(view, shard.leader) && hasQuorum(view, shard)
+    ? shard.leader
+    : undefined
 }
 
-export const countLed = (view: ClusterView, node: number) => view.shards.filter((shard) => leaderOf(view, shard) === node).length
+export const countLed = (view: ClusterView, node: number) =>
+  view.shards.filter((shard) => leaderOf(view, shard) === node).length
 
 export type Role = 'leader' | 'follower' | 'learner' | 'joining' | 'leaving' | 'unreachable'
 
 /** Returns what a node is to a group; undefined if it has no replica and gets none. */
 export function roleOf(view: ClusterView, shard: Shard, node: number): Role | undefined {
-  const [isVoter, isLearner, isTarget] = [votersOf(shard), shard.learners, shard.moving ?? []].map((nodes) => nodes.includes(node))
+  const [isVoter, isLearner, isTarget] = [votersOf(shard), shard.learners, shard.moving ?? []].map(
+    (nodes) => nodes.includes(node),
+  )
   if (!isVoter && !isLearner && !isTarget) return undefined
   if (!isAlive(view, node)) return 'unreachable'
   if (leaderOf(view, shard) === node) return 'leader'
@@ -47,12 +58,21 @@ export function roleOf(view: ClusterView, shard: Shard, node: number): Role | un
 export function diagnose(view: ClusterView): Finding[] {
   const findings: Finding[] = []
   const add = (severity: Severity, text: string) => findings.push({ severity, text })
-  const addGroups = (severity: Severity, kind: 'noQuorum' | 'noLeader' | 'fewVoters' | 'moving' | 'splitting', applies: (shard: Shard) => unknown) => {
+  const addGroups = (
+    severity: Severity,
+    kind: 'noQuorum' | 'noLeader' | 'fewVoters' | 'moving' | 'splitting',
+    applies: (shard: Shard) => unknown,
+  ) => {
     const groups = view.shards.filter(applies).map(({ group }) => group)
-    if (groups.length > 0) add(severity, t(`finding.${kind}`, { count: groups.length, groups: formatList(groups) }))
+    if (groups.length > 0)
+      add(severity, t(`finding.${kind}`, { count: groups.length, groups: formatList(groups) }))
   }
   addGroups('down', 'noQuorum', (shard) => !hasQuorum(view, shard))
-  addGroups('degraded', 'noLeader', (shard) => hasQuorum(view, shard) && leaderOf(view, shard) === undefined)
+  addGroups(
+    'degraded',
+    'noLeader',
+    (shard) => hasQuorum(view, shard) && leaderOf(view, shard) === undefined,
+  )
   for (const { node, alive, state } of view.overview.nodes) {
     const report = reportOf(view, node)
     if (!alive) add('degraded', t('finding.unreachable', { node, from: view.overview.answeredBy }))
@@ -61,12 +81,21 @@ export function diagnose(view: ClusterView): Finding[] {
     if (report?.disk.low) add('degraded', t('finding.diskLow', { node }))
     if (report?.disk.stalled) add('degraded', t('finding.diskStalled', { node }))
     else if (report?.disk.slow) add('degraded', t('finding.diskSlow', { node }))
-    for (const reason of report?.damaged ?? []) add('degraded', t('finding.damaged', { node, reason }))
+    for (const reason of report?.damaged ?? [])
+      add('degraded', t('finding.damaged', { node, reason }))
     // An operator took a draining or leaving node out of service on purpose.
     const [reason, ...more] = report?.notReady ?? []
-    if (reason) add(state === 'ready' ? 'degraded' : 'notice', t('finding.notReady', { node, reason, more: more.length }))
+    if (reason)
+      add(
+        state === 'ready' ? 'degraded' : 'notice',
+        t('finding.notReady', { node, reason, more: more.length }),
+      )
   }
-  addGroups('degraded', 'fewVoters', (shard) => shard.group !== 0 && shard.voters.length < view.overview.replication)
+  addGroups(
+    'degraded',
+    'fewVoters',
+    (shard) => shard.group !== 0 && shard.voters.length < view.overview.replication,
+  )
   addGroups('notice', 'moving', (shard) => shard.moving)
   addGroups('notice', 'splitting', (shard) => shard.splitting)
   const order: Severity[] = ['down', 'degraded', 'notice']
@@ -78,14 +107,25 @@ export function describeChanges(before: ClusterView, after: ClusterView): string
   const changes: string[] = []
   const earlier = new Map(before.shards.map((shard) => [shard.group, shard]))
   for (const { node, alive } of after.overview.nodes) {
-    if (alive !== isAlive(before, node)) changes.push(t(alive ? 'change.up' : 'change.down', { node }))
+    if (alive !== isAlive(before, node))
+      changes.push(t(alive ? 'change.up' : 'change.down', { node }))
   }
   for (const { node } of after.overview.nodes) {
-    const gained = after.shards.filter((shard) => leaderOf(after, shard) === node && earlier.get(shard.group)?.leader !== node)
-    if (gained.length > 0) changes.push(t('change.leads', { node, count: gained.length, groups: formatList(gained.map(({ group }) => group)) }))
+    const gained = after.shards.filter(
+      (shard) => leaderOf(after, shard) === node && earlier.get(shard.group)?.leader !== node,
+    )
+    if (gained.length > 0)
+      changes.push(
+        t('change.leads', {
+          node,
+          count: gained.length,
+          groups: formatList(gained.map(({ group }) => group)),
+        }),
+      )
   }
   for (const { group, voters, moving } of after.shards) {
-    if (!moving && earlier.get(group)?.moving) changes.push(t('change.moved', { group, nodes: formatList(voters) }))
+    if (!moving && earlier.get(group)?.moving)
+      changes.push(t('change.moved', { group, nodes: formatList(voters) }))
   }
   return changes
 }

@@ -10,10 +10,26 @@ const CHANGES_MAX = 8
 
 /** The catalogue has `ask.ACTION.title`, `.text`, `.action` and `.done` for each. */
 export type Action =
-  | 'drain' | 'undrain' | 'suspend' | 'unsuspend' | 'signOut' | 'dismiss' | 'deleteMessage' | 'revoke' | 'deleteWebhook' | 'retry' | 'discard'
-  | 'removeReaction' | 'deleteGroup' | 'removeMember'
+  | 'drain'
+  | 'undrain'
+  | 'suspend'
+  | 'unsuspend'
+  | 'signOut'
+  | 'dismiss'
+  | 'deleteMessage'
+  | 'revoke'
+  | 'deleteWebhook'
+  | 'retry'
+  | 'discard'
+  | 'removeReaction'
+  | 'deleteGroup'
+  | 'removeMember'
 /** An action that waits for the operator's confirmation. `values` name its object in the texts. */
-export interface Question { action: Action; values: Record<string, string | number>; run: () => Promise<void> }
+export interface Question {
+  action: Action
+  values: Record<string, string | number>
+  run: () => Promise<void>
+}
 
 /** Polls the cluster while the component that creates it exists. None of its requests needs a quorum. */
 export class Model {
@@ -33,19 +49,27 @@ export class Model {
   constructor(readonly api: Api) {}
 
   /** Asks the operator whether to make a request, which changes what `shown` reads. */
-  ask(action: Action, values: Question['values'], request: () => Promise<unknown>, shown: { refresh(): void }): void {
+  ask(
+    action: Action,
+    values: Question['values'],
+    request: () => Promise<unknown>,
+    shown: { refresh(): void },
+  ): void {
     this.question = { action, values, run: () => request().then(() => shown.refresh()) }
   }
 
   async #read(): Promise<ClusterView> {
     const [overview, { shards }, { reports }] = await Promise.all([
-      this.api.call('get', '/v1/cluster'), this.api.call('get', '/v1/cluster/shards'), this.api.call('get', '/v1/cluster/health'),
+      this.api.call('get', '/v1/cluster'),
+      this.api.call('get', '/v1/cluster/shards'),
+      this.api.call('get', '/v1/cluster/health'),
     ])
     const [view, before, atMs] = [{ overview, shards, reports }, this.cluster.value, Date.now()]
     this.api.setNodes(overview.nodes.map(({ client }) => client))
     this.points = appendPoint(this.points, atMs, reports)
     const changes = before ? describeChanges(before, view).map((text) => ({ atMs, text })) : []
-    if (changes.length > 0) this.changes = [...changes.reverse(), ...this.changes].slice(0, CHANGES_MAX)
+    if (changes.length > 0)
+      this.changes = [...changes.reverse(), ...this.changes].slice(0, CHANGES_MAX)
     return view
   }
 }

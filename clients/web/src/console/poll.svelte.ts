@@ -20,7 +20,11 @@ export class Poll<Value, Query = void> {
   /** Reads the value now. */
   refresh = () => {}
 
-  constructor(read: (query: Query) => Promise<Value>, readonly intervalMs = DEFAULT_INTERVAL_MS, query?: () => Query) {
+  constructor(
+    read: (query: Query) => Promise<Value>,
+    readonly intervalMs = DEFAULT_INTERVAL_MS,
+    query?: () => Query,
+  ) {
     $effect(() => {
       const current = query?.() as Query
       return untrack(() => this.#start(() => read(current)))
@@ -35,7 +39,10 @@ export class Poll<Value, Query = void> {
       clearTimeout(timer)
       if (document.hidden) return
       const number = ++latest
-      const result = await read().then((value) => ({ value, error: '', readAt: Date.now() }), (error) => ({ error: errorText(error) }))
+      const result = await read().then(
+        (value) => ({ value, error: '', readAt: Date.now() }),
+        (error) => ({ error: errorText(error) }),
+      )
       if (number !== latest) return
       Object.assign(this, result)
       timer = setTimeout(poll, this.intervalMs)

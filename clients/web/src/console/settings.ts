@@ -8,7 +8,11 @@ export type Choice = boolean | Schemas['Policy']
 export type SettingValue = Choice | number
 
 /** A setting has either `choices` or `units`. With `erases`, a change can delete data for good. */
-interface Setting { choices?: Choice[]; units?: typeof TIME_UNITS | typeof SIZE_UNITS; erases?: true }
+interface Setting {
+  choices?: Choice[]
+  units?: typeof TIME_UNITS | typeof SIZE_UNITS
+  erases?: true
+}
 
 const SWITCH = { choices: [true, false] }
 

@@ -3,7 +3,10 @@
 import { createTranslator, type Catalogue } from '../i18n'
 import english from './locales/en.json'
 
-export const t = createTranslator(english, import.meta.glob<Catalogue>('./locales/*.json', { eager: true, import: 'default' }))
+export const t = createTranslator(
+  english,
+  import.meta.glob<Catalogue>('./locales/*.json', { eager: true, import: 'default' }),
+)
 
 export const TIME_UNITS = { second: 1, minute: 60, hour: 3_600, day: 86_400 }
 export const SIZE_UNITS = { byte: 1, kibibyte: 2 ** 10, mebibyte: 2 ** 20, gibibyte: 2 ** 30 }
@@ -21,7 +24,10 @@ export const formatClockTime = (atMs: number) => clockTimes.format(atMs)
 export const formatMilliseconds = (ms: number) => t('quantity.millisecond', { count: ms })
 
 /** Returns the largest of the ascending `units` whose size passes `fits`, or else the smallest. */
-export function largestUnit<Unit extends string>(units: Record<Unit, number>, fits: (size: number) => boolean): Unit {
+export function largestUnit<Unit extends string>(
+  units: Record<Unit, number>,
+  fits: (size: number) => boolean,
+): Unit {
   const names = Object.keys(units) as Unit[]
   return names.findLast((name) => fits(units[name])) ?? names[0]!
 }
@@ -37,5 +43,6 @@ export function formatSize(bytes: number): string {
 }
 
 /** Names a Raft group; group 0 is the metadata group. */
-export const groupName = (group: number) => (group === 0 ? t('shard.metadata') : t('shard.name', { group }))
+export const groupName = (group: number) =>
+  group === 0 ? t('shard.metadata') : t('shard.name', { group })
 export const nodeName = (node: number) => t('node.name', { node })

@@ -12,30 +12,58 @@ export const HISTORY_MS = 300_000
 const GAP_MS = 10_000
 
 /** Rates are per second and latencies in milliseconds. A value is absent if it is unknown. */
-export interface Traffic { sent?: number; delivered?: number; p50?: number; p99?: number; connections?: number }
-export interface Point { atMs: number; reports: Report[]; byNode: Map<number, Traffic> }
+export interface Traffic {
+  sent?: number
+  delivered?: number
+  p50?: number
+  p99?: number
+  connections?: number
+}
+export interface Point {
+  atMs: number
+  reports: Report[]
+  byNode: Map<number, Traffic>
+}
 
 /** Returns `points` without the expired ones, and with one for `reports`. */
 export function appendPoint(points: Point[], atMs: number, reports: Report[]): Point[] {
   const kept = points.filter((point) => point.atMs > atMs - HISTORY_MS && point.atMs < atMs)
   const last = kept.at(-1)
-  if (last && atMs - last.atMs > GAP_MS) kept.push({ atMs: last.atMs + 1, reports: [], byNode: new Map() })
-  const recent = kept.filter((point, index) => point.atMs >= atMs - WINDOW_MS || index === kept.length - 1).flatMap((point) => point.reports)
-  const traffic = (now: Report) => measure(recent.find((then) => then.node === now.node && precedes(then, now)), now)
-  return [...kept, { atMs, reports, byNode: new Map(reports.map((report) => [report.node, traffic(report)])) }]
+  if (last && atMs - last.atMs > GAP_MS)
+    kept.push({ atMs: last.atMs + 1, reports: [], byNode: new Map() })
+  const recent = kept
+    .filter((point, index) => point.atMs >= atMs - WINDOW_MS || index === kept.length - 1)
+    .flatMap((point) => point.reports)
+  const traffic = (now: Report) =>
+    measure(
+      recent.find((then) => then.node === now.node && precedes(then, now)),
+      now,
+    )
+  return [
+    ...kept,
+    { atMs, reports, byNode: new Map(reports.map((report) => [report.node, traffic(report)])) },
+  ]
 }
 
 /** A node that has restarted counts from 0 again. */
 const precedes = (then: Report, now: Report) =>
-  then.nowMs < now.nowMs && then.messagesSent <= now.messagesSent && then.messagesDelivered <= now.messagesDelivered
+  then.nowMs < now.nowMs &&
+  then.messagesSent <= now.messagesSent &&
+  then.messagesDelivered <= now.messagesDelivered
 
 function measure(then: Report | undefined, now: Report): Traffic {
   if (!then) return { connections: now.connections }
   const seconds = (now.nowMs - then.nowMs) / 1000
-  const buckets = now.ackLatency.map((bucket, index) => ({ ...bucket, count: bucket.count - (then.ackLatency[index]?.count ?? 0) }))
+  const buckets = now.ackLatency.map((bucket, index) => ({
+    ...bucket,
+    count: bucket.count - (then.ackLatency[index]?.count ?? 0),
+  }))
   return {
-    connections: now.connections, p50: percentileMs(buckets, 0.5), p99: percentileMs(buckets, 0.99),
-    sent: (now.messagesSent - then.messagesSent) / seconds, delivered: (now.messagesDelivered - then.messagesDelivered) / seconds,
+    connections: now.connections,
+    p50: percentileMs(buckets, 0.5),
+    p99: percentileMs(buckets, 0.99),
+    sent: (now.messagesSent - then.messagesSent) / seconds,
+    delivered: (now.messagesDelivered - then.messagesDelivered) / seconds,
   }
 }
 

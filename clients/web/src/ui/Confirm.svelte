@@ -18,7 +18,15 @@
     harmless?: boolean
     children: Snippet
   }
-  const { title, action, confirm, close, disabled = false, harmless = false, children }: Props = $props()
+  const {
+    title,
+    action,
+    confirm,
+    close,
+    disabled = false,
+    harmless = false,
+    children,
+  }: Props = $props()
   let sheet: Sheet | undefined
   let busy = $state(false)
   let problem = $state('')
@@ -47,11 +55,26 @@
 </Sheet>
 
 <style>
-  form { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.9rem; overflow-wrap: anywhere; }
+  form {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.9rem;
+    overflow-wrap: anywhere;
+  }
   /* The buttons stay in view in a dialog that scrolls. */
   div {
-    position: sticky; bottom: -1.2rem; display: flex; flex-wrap: wrap; justify-content: flex-end; gap: 0.5rem;
-    margin-block: -0.5rem -1.2rem; padding-block: 0.5rem 1.2rem; background: var(--panel);
+    position: sticky;
+    bottom: -1.2rem;
+    display: flex;
+    flex-wrap: wrap;
+    justify-content: flex-end;
+    gap: 0.5rem;
+    margin-block: -0.5rem -1.2rem;
+    padding-block: 0.5rem 1.2rem;
+    background: var(--panel);
   }
-  .bad { border: 1px solid currentColor; font-weight: 600; }
+  .bad {
+    border: 1px solid currentColor;
+    font-weight: 600;
+  }
 </style>

@@ -10,9 +10,18 @@
 {#if first.length === text.length}{text}{:else if isExpanded}
   {#each splitBlocks(text) as part, at (at)}<span>{part}</span>{/each}
 {:else}
-  <span>{first}</span><button class="show-more" onclick={() => { isExpanded = true }}>{moreLabel}</button>
+  <span>{first}</span><button
+    class="show-more"
+    onclick={() => {
+      isExpanded = true
+    }}
+  >
+    {moreLabel}
+  </button>
 {/if}
 
 <style>
-  span { display: block; }
+  span {
+    display: block;
+  }
 </style>

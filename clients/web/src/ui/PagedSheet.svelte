@@ -6,7 +6,10 @@
   import { createContext } from 'svelte'
 
   /** `row` is the button that opened the page, and gets the focus back. */
-  interface OpenPage { title: string; row: HTMLElement }
+  interface OpenPage {
+    title: string
+    row: HTMLElement
+  }
 
   export const [getPages, setPages] = createContext<{ open: OpenPage | undefined }>()
 </script>
@@ -15,7 +18,12 @@
   import { tick, type Snippet } from 'svelte'
   import Sheet from './Sheet.svelte'
 
-  const { title, backLabel, close, children }: { title: string; backLabel: string; close: () => void; children: Snippet } = $props()
+  const {
+    title,
+    backLabel,
+    close,
+    children,
+  }: { title: string; backLabel: string; close: () => void; children: Snippet } = $props()
   const pages = $state<{ open: OpenPage | undefined }>({ open: undefined })
   setPages(pages)
 
@@ -27,10 +35,17 @@
   }
 </script>
 
-<Sheet title={pages.open?.title ?? title} {close} back={pages.open && { label: backLabel, go: back }} tall>
+<Sheet
+  title={pages.open?.title ?? title}
+  {close}
+  back={pages.open && { label: backLabel, go: back }}
+  tall
+>
   <div class:open={pages.open}>{@render children()}</div>
 </Sheet>
 
 <style>
-  .open > :global(:not(.sheet-page, dialog)) { display: none !important; }
+  .open > :global(:not(.sheet-page, dialog)) {
+    display: none !important;
+  }
 </style>

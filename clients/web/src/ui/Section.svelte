@@ -12,8 +12,20 @@
 </div>
 
 <style>
-  .section { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.6rem; }
-  :global(.section) + .section { margin-top: 1rem; padding-top: 1rem; border-top: 1px solid var(--line); }
-  .section > :global(button) { justify-self: start; }
-  h3 { font-size: 0.95rem; }
+  .section {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.6rem;
+  }
+  :global(.section) + .section {
+    margin-top: 1rem;
+    padding-top: 1rem;
+    border-top: 1px solid var(--line);
+  }
+  .section > :global(button) {
+    justify-self: start;
+  }
+  h3 {
+    font-size: 0.95rem;
+  }
 </style>

@@ -19,27 +19,84 @@
   $effect(() => dialog.showModal())
 
   /** Closes the dialog and, unlike removing the component, restores the focus. */
-  export function dismiss() { dialog?.close() }
+  export function dismiss() {
+    dialog?.close()
+  }
 </script>
 
 <dialog bind:this={dialog} class:tall onclose={close} aria-labelledby={titleId}>
   <header>
-    {#if back}<button class="icon back" onclick={back.go} aria-label={back.label}><Icon name="back" /></button>{/if}
+    {#if back}<button class="icon back" onclick={back.go} aria-label={back.label}>
+        <Icon name="back" />
+      </button>{/if}
     <h2 id={titleId}><bdi>{title}</bdi></h2>
-    <button class="icon" onclick={dismiss} aria-label={sharedText('ui.close')}><Icon name="close" /></button>
+    <button class="icon" onclick={dismiss} aria-label={sharedText('ui.close')}>
+      <Icon name="close" />
+    </button>
   </header>
   {@render children()}
 </dialog>
 
 <style>
-  dialog { width: min(30rem, 94vw); max-height: 86dvh; padding: 1.2rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); color: var(--ink); overflow: auto; }
-  dialog::backdrop { background: rgb(0 0 0 / 45%); }
-  header { display: flex; align-items: center; justify-content: space-between; margin-bottom: 0.8rem; }
-  h2 { flex: 1; min-width: 0; font-size: 1.15rem; overflow: clip; overflow-wrap: anywhere; }
-  .back { margin-inline: -0.6rem 0.3rem; }
-  .back:dir(rtl) { scale: -1 1; }
-  .tall { margin-top: 7dvh; scroll-padding-top: 4.5rem; }
-  .tall header { position: sticky; top: -1.2rem; z-index: 1; margin: -1.2rem -1.2rem 0.3rem; padding: 1.2rem 1.2rem 0.5rem; background: var(--panel); }
-  .tall h2 { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 3; line-clamp: 3; }
-  @media (max-width: 30rem) { .tall { width: 100%; max-width: none; height: 100dvh; max-height: none; margin: 0; border: 0; border-radius: 0; } }
+  dialog {
+    width: min(30rem, 94vw);
+    max-height: 86dvh;
+    padding: 1.2rem;
+    border: 1px solid var(--line);
+    border-radius: var(--round);
+    background: var(--panel);
+    color: var(--ink);
+    overflow: auto;
+  }
+  dialog::backdrop {
+    background: rgb(0 0 0 / 45%);
+  }
+  header {
+    display: flex;
+    align-items: center;
+    justify-content: space-between;
+    margin-bottom: 0.8rem;
+  }
+  h2 {
+    flex: 1;
+    min-width: 0;
+    font-size: 1.15rem;
+    overflow: clip;
+    overflow-wrap: anywhere;
+  }
+  .back {
+    margin-inline: -0.6rem 0.3rem;
+  }
+  .back:dir(rtl) {
+    scale: -1 1;
+  }
+  .tall {
+    margin-top: 7dvh;
+    scroll-padding-top: 4.5rem;
+  }
+  .tall header {
+    position: sticky;
+    top: -1.2rem;
+    z-index: 1;
+    margin: -1.2rem -1.2rem 0.3rem;
+    padding: 1.2rem 1.2rem 0.5rem;
+    background: var(--panel);
+  }
+  .tall h2 {
+    display: -webkit-box;
+    -webkit-box-orient: vertical;
+    -webkit-line-clamp: 3;
+    line-clamp: 3;
+  }
+  @media (max-width: 30rem) {
+    .tall {
+      width: 100%;
+      max-width: none;
+      height: 100dvh;
+      max-height: none;
+      margin: 0;
+      border: 0;
+      border-radius: 0;
+    }
+  }
 </style>

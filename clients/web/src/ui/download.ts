@@ -4,7 +4,8 @@
 const SAVE_URL_LIFETIME_MS = 30_000
 
 /** Removes the characters that could disguise a file's extension. A name that is too long keeps its end. */
-export const safeFileName = (name: string): string => name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '').slice(-255)
+export const safeFileName = (name: string): string =>
+  name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '').slice(-255)
 
 /** Saves a file to the user's disk. It is never opened, whatever its type. */
 export function saveBlob(blob: Blob, name: string): void {

@@ -26,7 +26,9 @@ export function shorten(text: string, length = PREVIEW_LENGTH_MAX): string {
 export function firstBlock(text: string): string {
   if (text.length <= BLOCK_LENGTH_MAX) return text
   const head = text.slice(0, BLOCK_LENGTH_MAX)
-  const end = ['\n', ' '].map((separator) => head.lastIndexOf(separator) + 1).find((end) => end > BLOCK_LENGTH_MAX / 2)
+  const end = ['\n', ' ']
+    .map((separator) => head.lastIndexOf(separator) + 1)
+    .find((end) => end > BLOCK_LENGTH_MAX / 2)
   if (end) return head.slice(0, end)
   let wordStart = BLOCK_LENGTH_MAX
   while (ASCII_WORD.test(text.charAt(wordStart - 1))) wordStart -= 1

@@ -10,17 +10,25 @@ const EDGE_PX = 8
  * run in the order of their creation, so this one has the last word over a log that follows its end.
  */
 export const revealMenu: Attachment<HTMLElement> = (menu) => {
-  const sizes = new ResizeObserver(() => menu.scrollIntoView({ block: 'nearest', inline: 'nearest' }))
+  const sizes = new ResizeObserver(() =>
+    menu.scrollIntoView({ block: 'nearest', inline: 'nearest' }),
+  )
   sizes.observe(menu)
   return () => sizes.disconnect()
 }
 
 /** Limits a popup that opens upwards to the room above it, which a phone's keyboard makes small. */
 export const fitAbove: Attachment<HTMLElement> = (popup) => {
-  const fit = () => { popup.style.maxHeight = `${popup.getBoundingClientRect().bottom - (visualViewport?.offsetTop ?? 0) - EDGE_PX}px` }
+  const fit = () => {
+    popup.style.maxHeight = `${popup.getBoundingClientRect().bottom - (visualViewport?.offsetTop ?? 0) - EDGE_PX}px`
+  }
   const done = new AbortController()
   // Typing can move the popup, because the field below it grows.
-  for (const [target, type] of [[visualViewport, 'resize'], [visualViewport, 'scroll'], [document, 'input']] as const) {
+  for (const [target, type] of [
+    [visualViewport, 'resize'],
+    [visualViewport, 'scroll'],
+    [document, 'input'],
+  ] as const) {
     target?.addEventListener(type, fit, { signal: done.signal })
   }
   fit()

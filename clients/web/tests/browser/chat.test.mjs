@@ -6,4 +6,7 @@
 import { basename } from 'node:path'
 import { runScenarios } from './support/harness.mjs'
 
-await runScenarios(process.argv.slice(2).map((file) => basename(file, '.mjs')), 'chromium')
+await runScenarios(
+  process.argv.slice(2).map((file) => basename(file, '.mjs')),
+  'chromium',
+)

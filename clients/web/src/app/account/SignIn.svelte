@@ -15,7 +15,9 @@
   async function submit(event: SubmitEvent) {
     event.preventDefault()
     busy = true
-    problem = await chat.attempt(() => (registering ? register() : chat.client.signIn(user.trim(), password, device())))
+    problem = await chat.attempt(() =>
+      registering ? register() : chat.client.signIn(user.trim(), password, device()),
+    )
     busy = false
   }
 
@@ -31,9 +33,13 @@
   /** Returns this browser's name for the session list. */
   function device(): string {
     const browser = /(Firefox|Edg|OPR|Chrome|Safari)\//.exec(navigator.userAgent)?.[1]
-    const system = /(Android|iPhone|iPad|Windows|Mac OS X|Linux)/.exec(navigator.userAgent)?.[1] ?? ''
-    const name = browser?.replace('Edg', 'Edge').replace('OPR', 'Opera') ?? t('signIn.unknownBrowser')
-    return system ? t('signIn.deviceName', { browser: name, system: system.replace(' OS X', '') }) : name
+    const system =
+      /(Android|iPhone|iPad|Windows|Mac OS X|Linux)/.exec(navigator.userAgent)?.[1] ?? ''
+    const name =
+      browser?.replace('Edg', 'Edge').replace('OPR', 'Opera') ?? t('signIn.unknownBrowser')
+    return system
+      ? t('signIn.deviceName', { browser: name, system: system.replace(' OS X', '') })
+      : name
   }
 </script>
 
@@ -46,23 +52,76 @@
     {#if chat.owner && !registering}
       <p class="soft" role="status">{t('signIn.signedOut', { name: chat.owner })}</p>
     {/if}
-    <label>{t('signIn.name')}
-      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength={registering ? 64 : 255} pattern={registering ? '\\s*[A-Za-z0-9._=+\\/\\-]+\\s*' : undefined} title={registering ? t('signIn.nameRule') : undefined} />
+    <label>
+      {t('signIn.name')}
+      <input
+        bind:value={user}
+        name="username"
+        autocomplete="username"
+        autocapitalize="none"
+        spellcheck="false"
+        required
+        maxlength={registering ? 64 : 255}
+        pattern={registering ? '\\s*[A-Za-z0-9._=+\\/\\-]+\\s*' : undefined}
+        title={registering ? t('signIn.nameRule') : undefined}
+      />
     </label>
-    <label>{t('signIn.password')}
-      <input bind:value={password} name="password" type="password" autocomplete={registering ? 'new-password' : 'current-password'} required minlength={registering ? 8 : 1} />
+    <label>
+      {t('signIn.password')}
+      <input
+        bind:value={password}
+        name="password"
+        type="password"
+        autocomplete={registering ? 'new-password' : 'current-password'}
+        required
+        minlength={registering ? 8 : 1}
+      />
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-    <button class="main" disabled={busy}>{registering ? t('signIn.submitRegistration') : t('signIn.submit')}</button>
-    <button type="button" onclick={() => { registering = !registering; problem = '' }}>{registering ? t('signIn.haveAccount') : t('signIn.register')}</button>
+    <button class="main" disabled={busy}>
+      {registering ? t('signIn.submitRegistration') : t('signIn.submit')}
+    </button>
+    <button
+      type="button"
+      onclick={() => {
+        registering = !registering
+        problem = ''
+      }}
+    >
+      {registering ? t('signIn.haveAccount') : t('signIn.register')}
+    </button>
   </form>
 </main>
 
 <style>
-  main { display: grid; min-height: 100dvh; place-items: center; padding: 1rem; }
-  form { display: grid; gap: 0.9rem; width: min(22rem, 100%); padding: 2rem; border: 1px solid var(--line); border-radius: 1.2rem; background: var(--panel); }
-  img { justify-self: center; }
-  h1 { font-size: 1.3rem; text-align: center; }
-  label { display: grid; gap: 0.25rem; font-weight: 600; }
-  input { font-weight: 400; }
+  main {
+    display: grid;
+    min-height: 100dvh;
+    place-items: center;
+    padding: 1rem;
+  }
+  form {
+    display: grid;
+    gap: 0.9rem;
+    width: min(22rem, 100%);
+    padding: 2rem;
+    border: 1px solid var(--line);
+    border-radius: 1.2rem;
+    background: var(--panel);
+  }
+  img {
+    justify-self: center;
+  }
+  h1 {
+    font-size: 1.3rem;
+    text-align: center;
+  }
+  label {
+    display: grid;
+    gap: 0.25rem;
+    font-weight: 600;
+  }
+  input {
+    font-weight: 400;
+  }
 </style>

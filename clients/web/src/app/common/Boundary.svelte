@@ -12,5 +12,8 @@
 </svelte:boundary>
 
 <style>
-  p { margin: 0.7rem 0; text-align: center; }
+  p {
+    margin: 0.7rem 0;
+    text-align: center;
+  }
 </style>

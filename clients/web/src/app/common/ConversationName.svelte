@@ -6,4 +6,6 @@
   const { conversation }: { conversation: Pick<Conversation, 'peer' | 'title'> } = $props()
 </script>
 
-{#if conversation.peer.kind === 'direct'}<UserName user={conversation.peer.name} />{:else}<bdi>{conversation.title}</bdi>{/if}
+{#if conversation.peer.kind === 'direct'}<UserName user={conversation.peer.name} />{:else}<bdi>
+    {conversation.title}
+  </bdi>{/if}

@@ -38,11 +38,15 @@
   const query = $derived(toQuery(text))
   const current = $derived(result?.query === query ? result : undefined)
   const found = $derived(current?.found?.users.map(({ userId }) => userId) ?? [])
-  const contacts = $derived(chat.conversations.flatMap(({ peer }) => (peer.kind === 'direct' ? peer.name : [])))
+  const contacts = $derived(
+    chat.conversations.flatMap(({ peer }) => (peer.kind === 'direct' ? peer.name : [])),
+  )
   const options = $derived.by(() => {
     const known = query ? matchPeople(contacts, query, (user) => chat.nameOf(user)) : contacts
     const exact = found.filter((user) => user.toLowerCase() === query.toLowerCase())
-    const offered = [...new Set([...exact, ...known, ...found])].filter((user) => !selected.includes(user) && !exclude.includes(user))
+    const offered = [...new Set([...exact, ...known, ...found])].filter(
+      (user) => !selected.includes(user) && !exclude.includes(user),
+    )
     return offered.slice(0, query ? OPTIONS_MAX : SUGGESTIONS_MAX)
   })
   const active = $derived(marked ? options.indexOf(marked) : query && options.length > 0 ? 0 : -1)
@@ -51,7 +55,8 @@
     if (!current) return t('picker.searching')
     if (current.problem) return current.problem
     if (current.found?.unavailable) return t('picker.unavailable')
-    if (options.length === 0) return found.length > 0 ? t('picker.alreadyThere') : t('picker.nobody')
+    if (options.length === 0)
+      return found.length > 0 ? t('picker.alreadyThere') : t('picker.nobody')
     return current.found?.incomplete ? t('picker.incomplete') : ''
   })
 
@@ -84,7 +89,12 @@
     const terms = typed.split(/[,;]/).map(toQuery).filter(Boolean)
     const ids: string[] = []
     for (const term of terms.slice(0, PASTED_MAX)) {
-      const exists = contacts.includes(term) || await chat.client.getUser(term).then(({ userId }) => userId === term, () => false)
+      const exists =
+        contacts.includes(term) ||
+        (await chat.client.getUser(term).then(
+          ({ userId }) => userId === term,
+          () => false,
+        ))
       if (text !== typed) return
       if (exists && !exclude.includes(term)) ids.push(term)
     }
@@ -116,30 +126,88 @@
 
 <div class="picker">
   <label for="{id}-input">{label}</label>
-  <input id="{id}-input" bind:this={input} bind:value={text} oninput={() => { marked = undefined }} onkeydown={onKeydown}
-    onblur={() => { if (document.hasFocus()) void chooseTypedIds() }}
-    role="combobox" aria-autocomplete="list" aria-expanded={options.length > 0} aria-controls="{id}-list" aria-describedby="{id}-status"
+  <input
+    id="{id}-input"
+    bind:this={input}
+    bind:value={text}
+    oninput={() => {
+      marked = undefined
+    }}
+    onkeydown={onKeydown}
+    onblur={() => {
+      if (document.hasFocus()) void chooseTypedIds()
+    }}
+    role="combobox"
+    aria-autocomplete="list"
+    aria-expanded={options.length > 0}
+    aria-controls="{id}-list"
+    aria-describedby="{id}-status"
     aria-activedescendant={active >= 0 ? `${id}-list-${active}` : undefined}
-    dir="auto" autocomplete="off" autocapitalize="none" spellcheck="false" placeholder={t('picker.placeholder')} />
+    dir="auto"
+    autocomplete="off"
+    autocapitalize="none"
+    spellcheck="false"
+    placeholder={t('picker.placeholder')}
+  />
   {#if selected.length > 0}
     <ul class="chosen" aria-label={t('picker.chosen')}>
       {#each selected as user (user)}
         <li>
           <UserName {user} />
-          <button type="button" onclick={() => remove(user)} aria-label={t('picker.remove', { name: chat.labelOf(user) })}><Icon name="close" size={14} /></button>
+          <button
+            type="button"
+            onclick={() => remove(user)}
+            aria-label={t('picker.remove', { name: chat.labelOf(user) })}
+          >
+            <Icon name="close" size={14} />
+          </button>
         </li>
       {/each}
     </ul>
   {/if}
-  {#if options.length > 0}<PeopleList id="{id}-list" label={t('picker.options')} users={options} {active} {choose} />{/if}
-  <p id="{id}-status" class="small soft" role="status">{status} {query && isExactOnly ? t('picker.exactOnly') : ''}</p>
+  {#if options.length > 0}<PeopleList
+      id="{id}-list"
+      label={t('picker.options')}
+      users={options}
+      {active}
+      {choose}
+    />{/if}
+  <p id="{id}-status" class="small soft" role="status">
+    {status}
+    {query && isExactOnly ? t('picker.exactOnly') : ''}
+  </p>
 </div>
 
 <style>
-  .picker { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.45rem; flex: 1; min-width: 0; }
+  .picker {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.45rem;
+    flex: 1;
+    min-width: 0;
+  }
   /* In a centred dialog, the field would move whenever the number of options changes. */
-  :global(dialog:has(> form .picker)) { margin-top: 7dvh; }
-  .chosen { display: flex; flex-wrap: wrap; gap: 0.3rem; }
-  li { display: flex; align-items: center; max-width: 100%; padding-inline-start: 0.7rem; border-radius: 1rem; background: var(--raised); }
-  button { display: grid; place-items: center; flex: none; padding: 0; border-radius: 50%; }
+  :global(dialog:has(> form .picker)) {
+    margin-top: 7dvh;
+  }
+  .chosen {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0.3rem;
+  }
+  li {
+    display: flex;
+    align-items: center;
+    max-width: 100%;
+    padding-inline-start: 0.7rem;
+    border-radius: 1rem;
+    background: var(--raised);
+  }
+  button {
+    display: grid;
+    place-items: center;
+    flex: none;
+    padding: 0;
+    border-radius: 50%;
+  }
 </style>

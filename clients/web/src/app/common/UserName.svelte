@@ -13,6 +13,16 @@
 </span>
 
 <style>
-  .user { display: flex; align-items: baseline; column-gap: 0.4em; min-width: 0; }
-  .id { flex: none; max-width: max(60%, min(100%, 9em)); font-size: max(0.8em, 0.75rem); font-weight: 400; }
+  .user {
+    display: flex;
+    align-items: baseline;
+    column-gap: 0.4em;
+    min-width: 0;
+  }
+  .id {
+    flex: none;
+    max-width: max(60%, min(100%, 9em));
+    font-size: max(0.8em, 0.75rem);
+    font-weight: 400;
+  }
 </style>

@@ -4,7 +4,12 @@
   import Avatar from './Avatar.svelte'
   import type { Chat } from '../chat.svelte'
 
-  const { chat, user, note = '', children }: { chat: Chat; user: string; note?: string; children?: Snippet } = $props()
+  const {
+    chat,
+    user,
+    note = '',
+    children,
+  }: { chat: Chat; user: string; note?: string; children?: Snippet } = $props()
   const name = $derived(chat.nameOf(user))
 </script>
 
@@ -20,7 +25,20 @@
 </div>
 
 <style>
-  div { display: flex; align-items: center; gap: 0.7rem; min-height: 2.9rem; }
-  p { flex: 1; display: grid; justify-items: start; min-width: 0; line-height: 1.3; }
-  bdi { max-width: 100%; }
+  div {
+    display: flex;
+    align-items: center;
+    gap: 0.7rem;
+    min-height: 2.9rem;
+  }
+  p {
+    flex: 1;
+    display: grid;
+    justify-items: start;
+    min-width: 0;
+    line-height: 1.3;
+  }
+  bdi {
+    max-width: 100%;
+  }
 </style>

@@ -3,7 +3,13 @@
 -->
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
-  import { canRecordVoice, SynodError, type Conversation, type FileToSend, type Message } from '@synod/sdk'
+  import {
+    canRecordVoice,
+    SynodError,
+    type Conversation,
+    type FileToSend,
+    type Message,
+  } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { editedMentions } from './edited-mentions'
@@ -16,11 +22,22 @@
   import { t } from '../i18n'
 
   interface Props {
-    chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void
+    chat: Chat
+    conversation: Conversation
+    replying: Message | undefined
+    editing: Message | undefined
+    sent: () => void
     /** The root of the thread that it writes to. */
     thread?: number
   }
-  let { chat, conversation, replying = $bindable(), editing = $bindable(), sent, thread }: Props = $props()
+  let {
+    chat,
+    conversation,
+    replying = $bindable(),
+    editing = $bindable(),
+    sent,
+    thread,
+  }: Props = $props()
   const TEXT_BYTES_MAX = 64 << 10
   /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
   const IME_KEY_CODE = 229
@@ -28,7 +45,9 @@
   /** Blur and unmount handlers run when `conversation` is already another one, or none. */
   const peer = untrack(() => conversation.peer)
   const threadKey = untrack(() => thread && `${conversation.id} ${thread}`)
-  let text = $state(untrack(() => (threadKey ? (chat.threadDrafts.get(threadKey) ?? '') : conversation.draft)))
+  let text = $state(
+    untrack(() => (threadKey ? (chat.threadDrafts.get(threadKey) ?? '') : conversation.draft)),
+  )
   /** The draft, saved while a message is being edited. */
   let savedDraft: string | undefined
   const files = untrack(() => new SelectedFiles(chat.client, () => conversation.encrypted === true))
@@ -38,12 +57,18 @@
   let suggestions = $state<MentionSuggestions>()
   let picker: HTMLInputElement
   let saveTimer: ReturnType<typeof setTimeout> | undefined
-  const tooLong = $derived(text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX)
+  const tooLong = $derived(
+    text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX,
+  )
   /** An encrypted edit carries only the text. */
-  const isEncrypted = $derived(conversation.encrypted === true || conversation.encryptionRequested === true)
+  const isEncrypted = $derived(
+    conversation.encrypted === true || conversation.encryptionRequested === true,
+  )
   const empty = $derived(!text.trim() && (files.isEmpty || editing !== undefined))
 
-  export function focus() { area?.focus() }
+  export function focus() {
+    area?.focus()
+  }
 
   $effect(() => {
     if (editing) {
@@ -56,7 +81,12 @@
   })
   onMount(() => {
     if (matchMedia('(hover: hover)').matches) area.focus()
-    return () => { if (saveTimer) { clearTimeout(saveTimer); saveDraft() } }
+    return () => {
+      if (saveTimer) {
+        clearTimeout(saveTimer)
+        saveDraft()
+      }
+    }
   })
 
   function saveDraft() {
@@ -70,8 +100,12 @@
     if (!editing && conversation.kind !== 'channel') chat.client.setTyping(peer)
   }
   /** A reply joins the thread of the message that it answers, or starts one there. */
-  function threadOf(repliedTo: Message | undefined) { return thread ?? repliedTo?.thread ?? repliedTo?.seq }
-  function stopTyping() { chat.client.setTyping(peer, false) }
+  function threadOf(repliedTo: Message | undefined) {
+    return thread ?? repliedTo?.thread ?? repliedTo?.seq
+  }
+  function stopTyping() {
+    chat.client.setTyping(peer, false)
+  }
 
   async function send(event?: Event) {
     event?.preventDefault()
@@ -81,7 +115,12 @@
     clearTimeout(saveTimer)
     saveTimer = undefined
     // Blank lines around the text are dropped, but the first line keeps its indentation.
-    const [body, repliedTo, edited, attached] = [text.trimEnd().replace(/^\s*\n/, ''), replying, editing, editing ? [] : files.take()]
+    const [body, repliedTo, edited, attached] = [
+      text.trimEnd().replace(/^\s*\n/, ''),
+      replying,
+      editing,
+      editing ? [] : files.take(),
+    ]
     text = ''
     problem = ''
     if (!edited && threadKey) chat.threadDrafts.delete(threadKey)
@@ -90,7 +129,10 @@
     try {
       if (edited) return await saveEdit(edited, body)
       await chat.client.enqueue(peer, body, {
-        replyTo: repliedTo?.seq ?? 0, thread: threadOf(repliedTo), files: attached, mentions: suggestions?.mentionsIn(body),
+        replyTo: repliedTo?.seq ?? 0,
+        thread: threadOf(repliedTo),
+        files: attached,
+        mentions: suggestions?.mentionsIn(body),
       })
       sent()
     } catch (error) {
@@ -110,8 +152,12 @@
   }
   /** An edit of the text alone is queued. One that changes the mentions needs a connection. */
   function saveEdit(message: Message, body: string): Promise<void> {
-    const mentions = isEncrypted ? undefined : editedMentions(message, body, suggestions?.mentionsIn(body) ?? [])
-    return mentions ? chat.client.updateMessage(message, { text: body, mentions }) : chat.client.edit(message, body)
+    const mentions = isEncrypted
+      ? undefined
+      : editedMentions(message, body, suggestions?.mentionsIn(body) ?? [])
+    return mentions
+      ? chat.client.updateMessage(message, { text: body, mentions })
+      : chat.client.edit(message, body)
   }
   function cancel() {
     replying = undefined
@@ -139,33 +185,109 @@
 </script>
 
 <form onsubmit={send}>
-  {#if peer.kind === 'group'}<MentionSuggestions bind:this={suggestions} {chat} {conversation} {area} {text} disabled={editing !== undefined && isEncrypted} />{/if}
+  {#if peer.kind === 'group'}<MentionSuggestions
+      bind:this={suggestions}
+      {chat}
+      {conversation}
+      {area}
+      {text}
+      disabled={editing !== undefined && isEncrypted}
+    />{/if}
   {#if replying || editing}
     <p class="about small">
-      <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })} what={messageSummary((editing ?? replying)!, chat)} />
-      <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}><Icon name="close" size={16} /></button>
+      <MessagePreview
+        who={editing
+          ? t('composer.editing')
+          : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })}
+        what={messageSummary((editing ?? replying)!, chat)}
+      />
+      <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}>
+        <Icon name="close" size={16} />
+      </button>
     </p>
   {/if}
   <FileTray {files} disabled={editing !== undefined || isRecording} {focus} />
-  {#if tooLong || problem}<p class="problem small" role="alert">{tooLong ? t('composer.tooLong') : problem}</p>{/if}
+  {#if tooLong || problem}<p class="problem small" role="alert">
+      {tooLong ? t('composer.tooLong') : problem}
+    </p>{/if}
   <div class="row" class:recording={isRecording}>
-    <input type="file" multiple hidden bind:this={picker} onchange={() => { files.add([...picker.files ?? []]); picker.value = ''; focus() }} />
-    <button type="button" class="icon" onclick={() => picker.click()} aria-label={t('composer.addFiles')} disabled={editing !== undefined}><Icon name="clip" /></button>
-    <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onblur={stopTyping}
-      rows="1" dir="auto" placeholder={thread ? t('thread.reply') : t('composer.placeholder')}
-      aria-label={thread ? t('thread.reply') : t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
+    <input
+      type="file"
+      multiple
+      hidden
+      bind:this={picker}
+      onchange={() => {
+        files.add([...(picker.files ?? [])])
+        picker.value = ''
+        focus()
+      }}
+    />
+    <button
+      type="button"
+      class="icon"
+      onclick={() => picker.click()}
+      aria-label={t('composer.addFiles')}
+      disabled={editing !== undefined}
+    >
+      <Icon name="clip" />
+    </button>
+    <textarea
+      bind:this={area}
+      bind:value={text}
+      oninput={onInput}
+      onkeydown={onKeydown}
+      onblur={stopTyping}
+      rows="1"
+      dir="auto"
+      placeholder={thread ? t('thread.reply') : t('composer.placeholder')}
+      aria-label={thread
+        ? t('thread.reply')
+        : t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
     {#if isRecording || (empty && !editing && canRecordVoice())}
       <VoiceRecorder bind:isRecording bind:problem done={sendVoiceNote} />
     {:else}
-      <button class="icon main" disabled={empty || tooLong} aria-label={editing ? t('composer.save') : t('composer.send')}><Icon name="send" /></button>
+      <button
+        class="icon main"
+        disabled={empty || tooLong}
+        aria-label={editing ? t('composer.save') : t('composer.send')}
+      >
+        <Icon name="send" />
+      </button>
     {/if}
   </div>
 </form>
 
 <style>
-  form { padding: 0.6rem clamp(0.6rem, 3vw, 2rem) max(0.7rem, env(safe-area-inset-bottom)); border-top: 1px solid var(--line); background: var(--panel); }
-  .row { display: flex; align-items: flex-end; gap: 0.5rem; }
-  textarea { flex: 1; min-width: 0; resize: none; field-sizing: content; max-height: 40dvh; min-height: 2.6rem; border-radius: 1.3rem; padding: 0.55rem 1rem; }
-  .about { display: flex; align-items: center; justify-content: space-between; gap: 0.5rem; padding-inline-start: 0.8rem; border-inline-start: 3px solid var(--accent); margin-bottom: 0.4rem; }
-  .recording > :global(:not(.recorder)) { display: none; }
+  form {
+    padding: 0.6rem clamp(0.6rem, 3vw, 2rem) max(0.7rem, env(safe-area-inset-bottom));
+    border-top: 1px solid var(--line);
+    background: var(--panel);
+  }
+  .row {
+    display: flex;
+    align-items: flex-end;
+    gap: 0.5rem;
+  }
+  textarea {
+    flex: 1;
+    min-width: 0;
+    resize: none;
+    field-sizing: content;
+    max-height: 40dvh;
+    min-height: 2.6rem;
+    border-radius: 1.3rem;
+    padding: 0.55rem 1rem;
+  }
+  .about {
+    display: flex;
+    align-items: center;
+    justify-content: space-between;
+    gap: 0.5rem;
+    padding-inline-start: 0.8rem;
+    border-inline-start: 3px solid var(--accent);
+    margin-bottom: 0.4rem;
+  }
+  .recording > :global(:not(.recorder)) {
+    display: none;
+  }
 </style>

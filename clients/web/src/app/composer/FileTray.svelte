@@ -8,7 +8,8 @@
   import LocalPicture from '../media/LocalPicture.svelte'
   import type { SelectedFiles } from './selected-files.svelte'
 
-  const { files, disabled, focus }: { files: SelectedFiles; disabled: boolean; focus: () => void } = $props()
+  const { files, disabled, focus }: { files: SelectedFiles; disabled: boolean; focus: () => void } =
+    $props()
   const PANES = 'section, aside, dialog'
   const ICONS = { picture: 'picture', video: 'play', audio: 'microphone', file: 'file' } as const
   let tray: HTMLElement
@@ -19,7 +20,8 @@
     const pane = target instanceof Element ? target.closest(PANES) : null
     return !defaultPrevented && (!pane || pane === tray.closest(PANES))
   }
-  const hasFiles = (event: DragEvent) => isMine(event) && event.dataTransfer?.types.includes('Files') === true
+  const hasFiles = (event: DragEvent) =>
+    isMine(event) && event.dataTransfer?.types.includes('Files') === true
 
   function add(list: FileList) {
     if (disabled) return
@@ -51,7 +53,14 @@
   }
 </script>
 
-<svelte:window onpaste={onPaste} ondragover={onDragOver} ondrop={onDrop} ondragleave={({ relatedTarget }) => { if (!relatedTarget) isDragging = false }} />
+<svelte:window
+  onpaste={onPaste}
+  ondragover={onDragOver}
+  ondrop={onDrop}
+  ondragleave={({ relatedTarget }) => {
+    if (!relatedTarget) isDragging = false
+  }}
+/>
 
 <div bind:this={tray}>
   {#if isDragging}<p class="drop"><Icon name="clip" size={32} /> {t('files.drop')}</p>{/if}
@@ -61,29 +70,89 @@
         {@const name = cleanFileName(item.file.name)}
         {@const kind = fileKind(item.file.type)}
         <li>
-          <div class="preview">{#if kind === 'picture'}<LocalPicture read={async () => item.file} />{:else}<Icon name={ICONS[kind]} />{/if}</div>
-          <p><bdi class="cut">{name}</bdi> <span class="soft">{formatSize(item.file.size)}</span></p>
-          <button type="button" class="icon" onclick={() => remove(item)} aria-label={t('composer.removeFile', { name })}><Icon name="close" size={16} /></button>
+          <div class="preview">
+            {#if kind === 'picture'}<LocalPicture read={async () => item.file} />{:else}<Icon
+                name={ICONS[kind]}
+              />{/if}
+          </div>
+          <p>
+            <bdi class="cut">{name}</bdi> <span class="soft">{formatSize(item.file.size)}</span>
+          </p>
+          <button
+            type="button"
+            class="icon"
+            onclick={() => remove(item)}
+            aria-label={t('composer.removeFile', { name })}
+          >
+            <Icon name="close" size={16} />
+          </button>
         </li>
       {/each}
     </ul>
   {/if}
   {#if files.isPreparing}<p class="small soft note" role="status">{t('files.preparing')}</p>{/if}
   {#if files.problems.length > 0}
-    <div class="problem small note" role="alert">{#each files.problems.slice(0, 3) as problem (problem)}<p>{problem}</p>{/each}</div>
+    <div class="problem small note" role="alert">
+      {#each files.problems.slice(0, 3) as problem (problem)}<p>{problem}</p>{/each}
+    </div>
   {/if}
 </div>
 
 <style>
-  ul { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(14rem, 100%), 1fr)); gap: 0.4rem; max-height: min(9.6rem, 30dvh); margin-bottom: 0.5rem; overflow-y: auto; }
-  li { display: flex; align-items: center; gap: 0.5rem; padding: 0.25rem; border-radius: 0.6rem; background: var(--raised); }
-  li p { flex: 1; display: grid; min-width: 0; justify-items: start; }
-  bdi { max-width: 100%; }
-  .preview { flex: none; display: flex; align-items: center; justify-content: center; width: 3rem; height: 3rem; border-radius: 0.4rem; background: var(--panel); overflow: hidden; }
-  .note { margin-bottom: 0.4rem; overflow-wrap: anywhere; }
+  ul {
+    display: grid;
+    grid-template-columns: repeat(auto-fill, minmax(min(14rem, 100%), 1fr));
+    gap: 0.4rem;
+    max-height: min(9.6rem, 30dvh);
+    margin-bottom: 0.5rem;
+    overflow-y: auto;
+  }
+  li {
+    display: flex;
+    align-items: center;
+    gap: 0.5rem;
+    padding: 0.25rem;
+    border-radius: 0.6rem;
+    background: var(--raised);
+  }
+  li p {
+    flex: 1;
+    display: grid;
+    min-width: 0;
+    justify-items: start;
+  }
+  bdi {
+    max-width: 100%;
+  }
+  .preview {
+    flex: none;
+    display: flex;
+    align-items: center;
+    justify-content: center;
+    width: 3rem;
+    height: 3rem;
+    border-radius: 0.4rem;
+    background: var(--panel);
+    overflow: hidden;
+  }
+  .note {
+    margin-bottom: 0.4rem;
+    overflow-wrap: anywhere;
+  }
   /* It covers the conversation's pane. */
   .drop {
-    position: absolute; inset: 0.8rem; z-index: 5; display: grid; place-content: center; justify-items: center; gap: 0.5rem; pointer-events: none;
-    border: 2px dashed var(--accent); border-radius: var(--round); background: var(--panel); color: var(--accent); font-weight: 600;
+    position: absolute;
+    inset: 0.8rem;
+    z-index: 5;
+    display: grid;
+    place-content: center;
+    justify-items: center;
+    gap: 0.5rem;
+    pointer-events: none;
+    border: 2px dashed var(--accent);
+    border-radius: var(--round);
+    background: var(--panel);
+    color: var(--accent);
+    font-weight: 600;
   }
 </style>

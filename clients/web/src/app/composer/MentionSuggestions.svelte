@@ -13,7 +13,9 @@
   import { t } from '../i18n'
 
   interface Props {
-    chat: Chat; conversation: Conversation; area: HTMLTextAreaElement | undefined
+    chat: Chat
+    conversation: Conversation
+    area: HTMLTextAreaElement | undefined
     /** The text in `area`. */
     text: string
     disabled: boolean
@@ -39,7 +41,11 @@
   const typed = $derived(caret === undefined || disabled ? undefined : mentionQuery(text, caret))
   const options = $derived.by(() => {
     if (!typed || typed.start === dismissed) return []
-    return matchPeople(members.filter((user) => user !== chat.me), typed.query, (user) => chat.nameOf(user)).slice(0, OPTIONS_MAX)
+    return matchPeople(
+      members.filter((user) => user !== chat.me),
+      typed.query,
+      (user) => chat.nameOf(user),
+    ).slice(0, OPTIONS_MAX)
   })
   const active = $derived(Math.max(0, options.indexOf(marked ?? '')))
 
@@ -47,19 +53,36 @@
     void memberCount
     if (!chat.online) return
     let isCurrent = true
-    chat.client.getGroup(groupId).then((group) => { if (isCurrent) fetched = group.members.map(({ userId }) => userId) }, () => {})
-    return () => { isCurrent = false }
+    chat.client.getGroup(groupId).then(
+      (group) => {
+        if (isCurrent) fetched = group.members.map(({ userId }) => userId)
+      },
+      () => {},
+    )
+    return () => {
+      isCurrent = false
+    }
   })
-  $effect(() => { if (!typed) dismissed = marked = undefined })
+  $effect(() => {
+    if (!typed) dismissed = marked = undefined
+  })
   $effect(() => {
     if (!area || options.length === 0) return
-    const attributes = { 'aria-autocomplete': 'list', 'aria-controls': id, 'aria-activedescendant': `${id}-${active}` }
+    const attributes = {
+      'aria-autocomplete': 'list',
+      'aria-controls': id,
+      'aria-activedescendant': `${id}-${active}`,
+    }
     for (const [name, value] of Object.entries(attributes)) area.setAttribute(name, value)
-    return () => { for (const name of Object.keys(attributes)) area.removeAttribute(name) }
+    return () => {
+      for (const name of Object.keys(attributes)) area.removeAttribute(name)
+    }
   })
 
   /** Returns the members that `body` mentions. */
-  export function mentionsIn(body: string): string[] { return mentionedIn(body, members).slice(0, MENTIONS_MAX) }
+  export function mentionsIn(body: string): string[] {
+    return mentionedIn(body, members).slice(0, MENTIONS_MAX)
+  }
 
   /** Returns whether the key was meant for the list. */
   export function handleKey(event: KeyboardEvent): boolean {
@@ -82,16 +105,41 @@
     area.setRangeText(`@${user} `, typed.start, end, 'end')
     area.dispatchEvent(new Event('input', { bubbles: true }))
   }
-  function trackCaret() { caret = area && document.activeElement === area ? area.selectionEnd : undefined }
+  function trackCaret() {
+    caret = area && document.activeElement === area ? area.selectionEnd : undefined
+  }
 </script>
 
-<svelte:document onselectionchange={trackCaret} oninput={trackCaret} onfocusin={trackCaret} onclick={trackCaret} />
+<svelte:document
+  onselectionchange={trackCaret}
+  oninput={trackCaret}
+  onfocusin={trackCaret}
+  onclick={trackCaret}
+/>
 
 {#if options.length > 0}
-  <div class="anchor"><div class="popup" {@attach fitAbove}><PeopleList {id} label={t('mentions.options')} users={options} {active} {choose} /></div></div>
+  <div class="anchor">
+    <div class="popup" {@attach fitAbove}>
+      <PeopleList {id} label={t('mentions.options')} users={options} {active} {choose} />
+    </div>
+  </div>
 {/if}
 
 <style>
-  .anchor { position: relative; }
-  .popup { position: absolute; bottom: 0.4rem; z-index: 2; display: grid; grid-template: minmax(0, 1fr) / minmax(0, 1fr); width: min(24rem, 100%); padding: 0.3rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%); }
+  .anchor {
+    position: relative;
+  }
+  .popup {
+    position: absolute;
+    bottom: 0.4rem;
+    z-index: 2;
+    display: grid;
+    grid-template: minmax(0, 1fr) / minmax(0, 1fr);
+    width: min(24rem, 100%);
+    padding: 0.3rem;
+    border: 1px solid var(--line);
+    border-radius: var(--round);
+    background: var(--panel);
+    box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%);
+  }
 </style>

@@ -27,7 +27,9 @@
   $effect(() => {
     const current = recording
     if (!current) return
-    const timer = setInterval(() => { elapsedMs = current.elapsedMs }, 200)
+    const timer = setInterval(() => {
+      elapsedMs = current.elapsedMs
+    }, 200)
     return () => clearInterval(timer)
   })
 
@@ -65,19 +67,81 @@
 
 {#if recording}
   <!-- svelte-ignore a11y_no_noninteractive_element_interactions (Escape on either button cancels) -->
-  <div class="recorder" role="group" aria-label={t('voice.recording')} onkeydown={({ key }) => { if (key === 'Escape') void end(false) }}>
-    <button type="button" class="icon bad" onclick={() => end(false)} aria-label={t('voice.cancel')} title={t('voice.cancel')}><Icon name="close" /></button>
-    <p><span class="dot"></span> <span role="timer">{formatPlayTime(elapsedMs / 1_000)}</span> <span class="soft cut">{t('voice.recording')}</span></p>
-    <button type="button" class="icon main" bind:this={sendButton} onclick={() => end(true)} aria-label={t('voice.send')}><Icon name="send" /></button>
+  <div
+    class="recorder"
+    role="group"
+    aria-label={t('voice.recording')}
+    onkeydown={({ key }) => {
+      if (key === 'Escape') void end(false)
+    }}
+  >
+    <button
+      type="button"
+      class="icon bad"
+      onclick={() => end(false)}
+      aria-label={t('voice.cancel')}
+      title={t('voice.cancel')}
+    >
+      <Icon name="close" />
+    </button>
+    <p>
+      <span class="dot"></span> <span role="timer">{formatPlayTime(elapsedMs / 1_000)}</span>
+      <span class="soft cut">{t('voice.recording')}</span>
+    </p>
+    <button
+      type="button"
+      class="icon main"
+      bind:this={sendButton}
+      onclick={() => end(true)}
+      aria-label={t('voice.send')}
+    >
+      <Icon name="send" />
+    </button>
   </div>
 {:else}
-  <button type="button" class="icon" onclick={start} aria-label={t('voice.record')} title={t('voice.record')}><Icon name="microphone" /></button>
+  <button
+    type="button"
+    class="icon"
+    onclick={start}
+    aria-label={t('voice.record')}
+    title={t('voice.record')}
+  >
+    <Icon name="microphone" />
+  </button>
 {/if}
 
 <style>
-  .recorder { flex: 1; display: flex; align-items: center; gap: 0.5rem; min-width: 0; min-height: 2.6rem; }
-  p { flex: 1; display: flex; align-items: center; gap: 0.6rem; min-width: 0; font-variant-numeric: tabular-nums; }
-  .dot { flex: none; width: 0.7rem; height: 0.7rem; border-radius: 50%; background: var(--bad); }
-  @media (prefers-reduced-motion: no-preference) { .dot { animation: pulse 0.8s infinite alternate; } }
-  @keyframes pulse { to { opacity: 0.3; } }
+  .recorder {
+    flex: 1;
+    display: flex;
+    align-items: center;
+    gap: 0.5rem;
+    min-width: 0;
+    min-height: 2.6rem;
+  }
+  p {
+    flex: 1;
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+    min-width: 0;
+    font-variant-numeric: tabular-nums;
+  }
+  .dot {
+    flex: none;
+    width: 0.7rem;
+    height: 0.7rem;
+    border-radius: 50%;
+    background: var(--bad);
+  }
+  @media (prefers-reduced-motion: no-preference) {
+    .dot {
+      animation: pulse 0.8s infinite alternate;
+    }
+  }
+  @keyframes pulse {
+    to {
+      opacity: 0.3;
+    }
+  }
 </style>

@@ -7,7 +7,11 @@ import { mentionedIn } from '../message/markup'
  * Returns the mentions of a message whose text becomes `text`, which names the members `named`; undefined
  * if they stay the same. A mention that the old text did not show was set by an application, and is kept.
  */
-export function editedMentions({ text: oldText, mentions = [] }: Pick<Message, 'text' | 'mentions'>, text: string, named: string[]): string[] | undefined {
+export function editedMentions(
+  { text: oldText, mentions = [] }: Pick<Message, 'text' | 'mentions'>,
+  text: string,
+  named: string[],
+): string[] | undefined {
   const [before, after] = [mentionedIn(oldText, mentions), mentionedIn(text, mentions)]
   const kept = mentions.filter((user) => after.includes(user) || !before.includes(user))
   const edited = [...new Set([...kept, ...named])].slice(0, MENTIONS_MAX)

@@ -14,8 +14,15 @@ export async function stripPhotoMetadata(file: File): Promise<File> {
   try {
     const bitmap = await createImageBitmap(file)
     const { width, height } = bitmap
-    const scale = Math.min(1, Math.sqrt(PIXELS_MAX / (width * height)), SIDE_PX_MAX / Math.max(width, height))
-    const canvas = new OffscreenCanvas(Math.max(1, Math.round(width * scale)), Math.max(1, Math.round(height * scale)))
+    const scale = Math.min(
+      1,
+      Math.sqrt(PIXELS_MAX / (width * height)),
+      SIDE_PX_MAX / Math.max(width, height),
+    )
+    const canvas = new OffscreenCanvas(
+      Math.max(1, Math.round(width * scale)),
+      Math.max(1, Math.round(height * scale)),
+    )
     canvas.getContext('2d')?.drawImage(bitmap, 0, 0, canvas.width, canvas.height)
     bitmap.close()
     const blob = await canvas.convertToBlob({ type: file.type, quality: QUALITY })

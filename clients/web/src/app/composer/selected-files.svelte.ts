@@ -16,20 +16,32 @@ export class SelectedFiles {
   #preparing = $state(0)
   #queue = Promise.resolve(true)
 
-  constructor(private readonly client: Client, private readonly isEncrypted: () => boolean) {}
+  constructor(
+    private readonly client: Client,
+    private readonly isEncrypted: () => boolean,
+  ) {}
 
-  get isPreparing(): boolean { return this.#preparing > 0 }
-  get isEmpty(): boolean { return this.items.length === 0 && !this.isPreparing }
+  get isPreparing(): boolean {
+    return this.#preparing > 0
+  }
+  get isEmpty(): boolean {
+    return this.items.length === 0 && !this.isPreparing
+  }
 
   /** Adds files in order, after those of earlier calls. */
   add(files: File[]): void {
     if (!this.isPreparing) this.problems = []
     this.#preparing += 1
     this.#queue = this.#queue.then(async () => {
-      const limit = (await this.client.files.sizeLimit({ encrypted: this.isEncrypted() })) ?? Infinity
+      const limit =
+        (await this.client.files.sizeLimit({ encrypted: this.isEncrypted() })) ?? Infinity
       for (const file of files) {
-        const problem = this.items.length < FILES_MAX ? await this.#addOne(file, limit) : t('files.tooMany', { count: FILES_MAX })
-        if (problem && !this.problems.includes(problem) && this.problems.length < FILES_MAX) this.problems = [...this.problems, problem]
+        const problem =
+          this.items.length < FILES_MAX
+            ? await this.#addOne(file, limit)
+            : t('files.tooMany', { count: FILES_MAX })
+        if (problem && !this.problems.includes(problem) && this.problems.length < FILES_MAX)
+          this.problems = [...this.problems, problem]
       }
       this.#preparing -= 1
       return this.problems.length === 0
@@ -37,7 +49,9 @@ export class SelectedFiles {
   }
 
   /** Resolves once the files added so far are in `items`, with whether all were accepted. */
-  prepared(): Promise<boolean> { return this.#queue }
+  prepared(): Promise<boolean> {
+    return this.#queue
+  }
 
   remove(item: FileToSend): void {
     this.items = this.items.filter((other) => other !== item)

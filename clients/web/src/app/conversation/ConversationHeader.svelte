@@ -13,41 +13,96 @@
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
   let dialog = $state<'encryption' | 'details' | undefined>()
-  const close = () => { dialog = undefined }
+  const close = () => {
+    dialog = undefined
+  }
   const { peer } = $derived(conversation)
   const typist = $derived(chat.typing.get(conversation.id))
   const subtitle = $derived.by(() => {
     if (chat.isUnavailable) return t('header.unavailable')
     if (chat.showOffline) return t('header.offline')
-    if (typist) return peer.kind === 'group' ? t('header.memberTyping', { name: chat.nameOf(typist) }) : t('header.typing')
-    if (peer.kind === 'group') return t('header.members', { kind: conversation.kind, count: conversation.memberCount })
+    if (typist)
+      return peer.kind === 'group'
+        ? t('header.memberTyping', { name: chat.nameOf(typist) })
+        : t('header.typing')
+    if (peer.kind === 'group')
+      return t('header.members', { kind: conversation.kind, count: conversation.memberCount })
     return chat.online ? formatPresence(chat.presence[peer.name]) : ''
   })
 </script>
 
 <header>
-  <button class="icon back" onclick={() => chat.show(undefined)} aria-label={t('header.back')}><Icon name="back" /></button>
-  <Avatar user={peer.kind === 'direct' ? peer.name : undefined} name={conversation.title} group={peer.kind === 'group'} />
+  <button class="icon back" onclick={() => chat.show(undefined)} aria-label={t('header.back')}>
+    <Icon name="back" />
+  </button>
+  <Avatar
+    user={peer.kind === 'direct' ? peer.name : undefined}
+    name={conversation.title}
+    group={peer.kind === 'group'}
+  />
   <div class="who">
     <h1 class="cut"><ConversationName {conversation} /></h1>
     <p class="cut small soft">{subtitle}</p>
   </div>
   {#if !conversation.left && peer.name !== chat.me && conversation.kind !== 'channel'}
-    <EncryptionButton {chat} {conversation} onclick={() => { dialog = 'encryption' }} />
+    <EncryptionButton
+      {chat}
+      {conversation}
+      onclick={() => {
+        dialog = 'encryption'
+      }}
+    />
   {/if}
   {#if !conversation.left}
-    <button class="icon" onclick={() => { dialog = 'details' }} aria-label={t('header.details')}><Icon name="info" /></button>
+    <button
+      class="icon"
+      onclick={() => {
+        dialog = 'details'
+      }}
+      aria-label={t('header.details')}
+    >
+      <Icon name="info" />
+    </button>
   {/if}
 </header>
 {#if dialog === 'encryption'}<Encryption {chat} {conversation} {close} />{/if}
-{#if dialog === 'details' && !conversation.left}<ConversationDetails {chat} {conversation} {close} />{/if}
+{#if dialog === 'details' && !conversation.left}<ConversationDetails
+    {chat}
+    {conversation}
+    {close}
+  />{/if}
 
 <style>
   /* Fixed height, so that the log does not shift when the second line appears. */
-  header { display: flex; align-items: center; gap: 0.8rem; min-height: 4.1rem; padding: 0.6rem 1.1rem; border-bottom: 1px solid var(--line); background: var(--panel); }
-  .who { flex: 1; min-width: 0; }
-  h1 { font-size: 1.05rem; }
-  .who p:empty { display: none; }
-  .back { display: none; margin-inline-start: -0.6rem; }
-  @media (max-width: 44rem) { .back { display: inline-grid; } header { padding-inline: 0.8rem; } }
+  header {
+    display: flex;
+    align-items: center;
+    gap: 0.8rem;
+    min-height: 4.1rem;
+    padding: 0.6rem 1.1rem;
+    border-bottom: 1px solid var(--line);
+    background: var(--panel);
+  }
+  .who {
+    flex: 1;
+    min-width: 0;
+  }
+  h1 {
+    font-size: 1.05rem;
+  }
+  .who p:empty {
+    display: none;
+  }
+  .back {
+    display: none;
+    margin-inline-start: -0.6rem;
+  }
+  @media (max-width: 44rem) {
+    .back {
+      display: inline-grid;
+    }
+    header {
+      padding-inline: 0.8rem;
+    }
+  }
 </style>

@@ -18,8 +18,16 @@
   let replying = $state.raw<Message | undefined>()
   let editing = $state.raw<Message | undefined>()
 
-  function reply(message: Message) { editing = undefined; replying = message; composer?.focus() }
-  function edit(message: Message) { replying = undefined; editing = message; composer?.focus() }
+  function reply(message: Message) {
+    editing = undefined
+    replying = message
+    composer?.focus()
+  }
+  function edit(message: Message) {
+    replying = undefined
+    editing = message
+    composer?.focus()
+  }
 </script>
 
 <section aria-label={t('conversation.label', { title: chat.titleOf(conversation) })}>
@@ -34,14 +42,44 @@
   {:else if conversation.kind === 'direct' && chat.blocked.includes(conversation.peer.name)}
     <BlockedNotice {chat} user={conversation.peer.name} />
   {:else}
-    <Composer bind:this={composer} {chat} {conversation} bind:replying bind:editing sent={() => log?.showNewest()} />
+    <Composer
+      bind:this={composer}
+      {chat}
+      {conversation}
+      bind:replying
+      bind:editing
+      sent={() => log?.showNewest()}
+    />
   {/if}
 </section>
-{#if chat.threadRoot}{#key chat.threadRoot}<ThreadPanel {chat} {conversation} root={chat.threadRoot} />{/key}{/if}
-{#if chat.receiptsOf}<Receipts {chat} message={chat.receiptsOf} close={() => { chat.receiptsOf = undefined }} />{/if}
+{#if chat.threadRoot}{#key chat.threadRoot}<ThreadPanel
+      {chat}
+      {conversation}
+      root={chat.threadRoot}
+    />{/key}{/if}
+{#if chat.receiptsOf}<Receipts
+    {chat}
+    message={chat.receiptsOf}
+    close={() => {
+      chat.receiptsOf = undefined
+    }}
+  />{/if}
 <MessageDialogs {chat} {conversation} />
 
 <style>
-  section { position: relative; display: flex; flex-direction: column; min-height: 0; min-width: 0; }
-  .note { margin: 1rem auto 0.6rem; font-size: 0.82rem; font-weight: 500; color: var(--soft); text-align: center; overflow-wrap: anywhere; }
+  section {
+    position: relative;
+    display: flex;
+    flex-direction: column;
+    min-height: 0;
+    min-width: 0;
+  }
+  .note {
+    margin: 1rem auto 0.6rem;
+    font-size: 0.82rem;
+    font-weight: 500;
+    color: var(--soft);
+    text-align: center;
+    overflow-wrap: anywhere;
+  }
 </style>

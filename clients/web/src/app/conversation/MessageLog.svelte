@@ -11,7 +11,12 @@
   import { t } from '../i18n'
   import { firstBelow, firstVisible, isOnScreen, shownMessages, topOf } from './viewport'
 
-  interface Props { chat: Chat; conversation: Conversation; reply: (message: Message) => void; edit: (message: Message) => void }
+  interface Props {
+    chat: Chat
+    conversation: Conversation
+    reply: (message: Message) => void
+    edit: (message: Message) => void
+  }
   const { chat, conversation, reply, edit }: Props = $props()
   /** The log follows new messages while it is this close to its end. */
   const END_PX = 60
@@ -62,7 +67,8 @@
     if (distanceToEnd() < margin) chat.loadNewer()
   }
   function markSeen() {
-    const first = isOnScreen(log) && chat.targetSeq === 0 && !isOpening ? firstVisible(log) : undefined
+    const first =
+      isOnScreen(log) && chat.targetSeq === 0 && !isOpening ? firstVisible(log) : undefined
     if (!first) return
     seenFrom = Math.min(seenFrom, first.seq)
     const last = (firstBelow(log) ?? { seq: shownMessages(log).at(-1)!.seq + 1 }).seq - 1
@@ -87,17 +93,25 @@
   function firstUnseen(): Message | undefined {
     const from = chat.view?.firstUnread
     if (from === undefined || from < seenFrom) return undefined
-    return chat.view?.messages.find(({ seq, sender, deleted }) => seq >= from && seq > seen && sender !== chat.me && !deleted)
+    return chat.view?.messages.find(
+      ({ seq, sender, deleted }) => seq >= from && seq > seen && sender !== chat.me && !deleted,
+    )
   }
   /** Scrolls towards the end, but not past the first unread message. Returns false if its divider must be rendered first. */
   function follow(): boolean {
     const first = firstUnseen()
     const element = first && shownMessages(log).find(({ seq }) => seq >= first.seq)?.element
     const end = log.scrollHeight - log.clientHeight
-    const top = element ? Math.max(0, log.scrollTop + topOf(element) - topOf(log) - ABOVE_UNREAD_PX) : end
+    const top = element
+      ? Math.max(0, log.scrollTop + topOf(element) - topOf(log) - ABOVE_UNREAD_PX)
+      : end
     const stopsEarly = top < end - 1
     // A message that arrives while the user is watching needs no divider.
-    const wasMissed = isOpening || stopsEarly || !isOnScreen(log) || (chat.dividerSeq === 0 && (first?.at ?? 0) < openedAt)
+    const wasMissed =
+      isOpening ||
+      stopsEarly ||
+      !isOnScreen(log) ||
+      (chat.dividerSeq === 0 && (first?.at ?? 0) < openedAt)
     if (first && wasMissed && chat.dividerSeq !== first.seq) {
       chat.dividerSeq = first.seq
       return false
@@ -136,7 +150,9 @@
     markSeen()
     loadMore(END_PX)
   }
-  function onResize() { if (!atBottom || chat.targetSeq > 0 || follow()) markSeen() }
+  function onResize() {
+    if (!atBottom || chat.targetSeq > 0 || follow()) markSeen()
+  }
 
   $effect.pre(() => {
     void [chat.items, chat.hasGap, chat.targetSeq, chat.threadRoot]
@@ -161,16 +177,37 @@
 <svelte:document onvisibilitychange={markSeen} />
 
 <!-- svelte-ignore a11y_no_noninteractive_tabindex, a11y_no_noninteractive_element_interactions (what scrolls must be reached by keyboard) -->
-<div class="log" bind:this={log} onscroll={onScroll} onkeydown={onKeydown} tabindex="0" role="log" aria-live="off" aria-label={t('log.label')}>
+<div
+  class="log"
+  bind:this={log}
+  onscroll={onScroll}
+  onkeydown={onKeydown}
+  tabindex="0"
+  role="log"
+  aria-live="off"
+  aria-label={t('log.label')}
+>
   <div bind:this={content}>
-    {#if chat.hasGap}<p class="note">{chat.showOffline ? t('log.gapOffline') : t('log.loading')}</p>{/if}
+    {#if chat.hasGap}<p class="note">
+        {chat.showOffline ? t('log.gapOffline') : t('log.loading')}
+      </p>{/if}
     {#each chat.items as item (item.key)}
       <Boundary what="message">
         {#if item.kind === 'day'}<h2>{formatDay(item.at)}</h2>
         {:else if item.kind === 'unread'}<p class="new">{t('log.unread')}</p>
-        {:else if item.kind === 'note'}<p class="note" dir="auto" id={item.seq ? `message-${item.seq}` : undefined}><LongText text={item.text} moreLabel={t('text.more')} /></p>
+        {:else if item.kind === 'note'}<p
+            class="note"
+            dir="auto"
+            id={item.seq ? `message-${item.seq}` : undefined}
+          >
+            <LongText text={item.text} moreLabel={t('text.more')} />
+          </p>
         {:else if item.kind === 'partial'}
-          <p class="partial" dir="auto" aria-busy="true">{#if conversation.peer.kind === 'group'}<bdi class="small">{chat.labelOf(item.message.sender)}</bdi>{/if}<LongText text={item.message.text} moreLabel={t('text.more')} /></p>
+          <p class="partial" dir="auto" aria-busy="true">
+            {#if conversation.peer.kind === 'group'}<bdi class="small">
+                {chat.labelOf(item.message.sender)}
+              </bdi>{/if}<LongText text={item.message.text} moreLabel={t('text.more')} />
+          </p>
         {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
       </Boundary>
     {:else}
@@ -181,23 +218,93 @@
 {#if !atBottom || unread > 0}
   <div class="corner">
     <button class="icon down" onclick={showNewest}>
-      <span class="sr-only">{unread > 0 ? t('log.toNewestUnread', { count: unread, capped }) : t('log.toNewest')}</span>
-      {#if unread > 0}<span class="count" aria-hidden="true">{formatUnread({ count: unread, capped })}</span>{/if}<Icon name="down" />
+      <span class="sr-only">
+        {unread > 0 ? t('log.toNewestUnread', { count: unread, capped }) : t('log.toNewest')}
+      </span>
+      {#if unread > 0}<span class="count" aria-hidden="true">
+          {formatUnread({ count: unread, capped })}
+        </span>{/if}<Icon name="down" />
     </button>
   </div>
 {/if}
 
 <style>
-  .log { position: relative; flex: 1; overflow-y: auto; overflow-anchor: none; padding: 1rem clamp(0.8rem, 4vw, 3rem); }
-  .log:focus-visible { outline-offset: -3px; }
-  .partial { width: fit-content; max-width: min(38rem, 74vw); margin-top: 0.7rem; padding: 0.5rem 0.85rem; border: 1px dashed var(--line); border-radius: var(--round); background: var(--panel); white-space: pre-wrap; overflow: clip; overflow-wrap: anywhere; }
-  .partial bdi { display: block; font-weight: 600; color: var(--accent); }
-  .partial::after { content: ' ▍' / ''; color: var(--accent); }
-  .note { overflow-wrap: anywhere; }
-  h2, .note, .new { margin: 1rem auto 0.6rem; font-size: 0.82rem; font-weight: 500; color: var(--soft); text-align: center; }
-  .new { display: flex; align-items: center; gap: 0.8rem; color: var(--accent); font-weight: 600; }
-  .new::before, .new::after { content: ''; flex: 1; border-top: 1px solid currentColor; opacity: 0.5; }
-  .corner { position: relative; }
-  .down { position: absolute; inset-inline-end: 1.4rem; bottom: 1rem; background: var(--panel); border: 1px solid var(--line); }
-  .count { position: absolute; bottom: 85%; min-width: 1.4rem; padding: 0 0.4rem; border-radius: 1rem; background: var(--accent); color: var(--on-accent); font-size: 0.78rem; font-weight: 700; }
+  .log {
+    position: relative;
+    flex: 1;
+    overflow-y: auto;
+    overflow-anchor: none;
+    padding: 1rem clamp(0.8rem, 4vw, 3rem);
+  }
+  .log:focus-visible {
+    outline-offset: -3px;
+  }
+  .partial {
+    width: fit-content;
+    max-width: min(38rem, 74vw);
+    margin-top: 0.7rem;
+    padding: 0.5rem 0.85rem;
+    border: 1px dashed var(--line);
+    border-radius: var(--round);
+    background: var(--panel);
+    white-space: pre-wrap;
+    overflow: clip;
+    overflow-wrap: anywhere;
+  }
+  .partial bdi {
+    display: block;
+    font-weight: 600;
+    color: var(--accent);
+  }
+  .partial::after {
+    content: ' ▍' / '';
+    color: var(--accent);
+  }
+  .note {
+    overflow-wrap: anywhere;
+  }
+  h2,
+  .note,
+  .new {
+    margin: 1rem auto 0.6rem;
+    font-size: 0.82rem;
+    font-weight: 500;
+    color: var(--soft);
+    text-align: center;
+  }
+  .new {
+    display: flex;
+    align-items: center;
+    gap: 0.8rem;
+    color: var(--accent);
+    font-weight: 600;
+  }
+  .new::before,
+  .new::after {
+    content: '';
+    flex: 1;
+    border-top: 1px solid currentColor;
+    opacity: 0.5;
+  }
+  .corner {
+    position: relative;
+  }
+  .down {
+    position: absolute;
+    inset-inline-end: 1.4rem;
+    bottom: 1rem;
+    background: var(--panel);
+    border: 1px solid var(--line);
+  }
+  .count {
+    position: absolute;
+    bottom: 85%;
+    min-width: 1.4rem;
+    padding: 0 0.4rem;
+    border-radius: 1rem;
+    background: var(--accent);
+    color: var(--on-accent);
+    font-size: 0.78rem;
+    font-weight: 700;
+  }
 </style>

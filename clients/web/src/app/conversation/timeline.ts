@@ -1,30 +1,55 @@
 // Builds the list of items shown in a conversation, as a pure function of the stored data.
 
-import { deliveryState, isByBackend, type Change, type Message, type NewDevice, type PartialMessage, type PendingMessage, type TimelineSnapshot } from '@synod/sdk'
+import {
+  deliveryState,
+  isByBackend,
+  type Change,
+  type Message,
+  type NewDevice,
+  type PartialMessage,
+  type PendingMessage,
+  type TimelineSnapshot,
+} from '@synod/sdk'
 import { formatDuration, formatList } from '../format'
 import { t } from '../i18n'
 
 /** Delivery state of an own message. */
-export type DeliveryState = 'queued' | 'paused' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
+export type DeliveryState =
+  'queued' | 'paused' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
 
 export type TimelineItem =
   | { kind: 'day'; key: string; at: number }
   | { kind: 'unread'; key: string }
   | { kind: 'note'; key: string; text: string; seq?: number }
   | {
-    kind: 'message'; key: string; message: Message; own: boolean; state: DeliveryState | undefined; follows: boolean; repliedTo: Message | undefined
-    /** It ends a run of messages that a backup may restore. The end is in view when a conversation opens at its newest message. */
-    offersRecovery: boolean
-  }
+      kind: 'message'
+      key: string
+      message: Message
+      own: boolean
+      state: DeliveryState | undefined
+      follows: boolean
+      repliedTo: Message | undefined
+      /** It ends a run of messages that a backup may restore. The end is in view when a conversation opens at its newest message. */
+      offersRecovery: boolean
+    }
   | { kind: 'partial'; key: string; message: PartialMessage }
-  | { kind: 'waiting'; key: string; message: PendingMessage; state: DeliveryState; repliedTo: Message | undefined }
+  | {
+      kind: 'waiting'
+      key: string
+      message: PendingMessage
+      state: DeliveryState
+      repliedTo: Message | undefined
+    }
 
 /** Consecutive messages of one sender within this time are grouped. */
 const GROUPING_WINDOW_MS = 5 * 60_000
 /** A note about more new members lists only their ids, since each name costs a request. */
 const LABELLED_MEMBERS_MAX = 20
 
-export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | 'messages' | 'changes' | 'partials' | 'pending' | 'hasNewer'> {
+export interface TimelineInput extends Pick<
+  TimelineSnapshot,
+  'conversation' | 'messages' | 'changes' | 'partials' | 'pending' | 'hasNewer'
+> {
   me: string
   /** Connected, so queued messages are being sent. */
   online: boolean
@@ -42,8 +67,14 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
   const firstSeq = messages[0]?.seq ?? 0
   const lastSeq = input.hasNewer ? (messages.at(-1)?.seq ?? 0) : Infinity
-  const changes = input.changes.filter(({ after }) => after >= firstSeq - 1 && after < lastSeq).slice(-NOTES_MAX)
-  const notes = changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, conversation, me, labelOf) }))
+  const changes = input.changes
+    .filter(({ after }) => after >= firstSeq - 1 && after < lastSeq)
+    .slice(-NOTES_MAX)
+  const notes = changes.map((change) => ({
+    after: change.after,
+    key: `note ${change.number}`,
+    text: describeChange(change, conversation, me, labelOf),
+  }))
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
@@ -53,21 +84,40 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   for (const message of messages) {
     if (message.deleted && wasSetToDisappear(message, input)) continue
     if (message.encryption === 'beginning') {
-      const text = t('timeline.encrypted', { own: message.sender === me, actor: labelOf(message.sender) })
+      const text = t('timeline.encrypted', {
+        own: message.sender === me,
+        actor: labelOf(message.sender),
+      })
       items.push({ kind: 'note', key: `at ${message.seq}`, text })
       // Encryption begins again after a rewritten history, possibly with other devices.
-      if (message.newDevices) items.push({ kind: 'note', key: `devices ${message.seq}`, text: describeNewDevices(message.newDevices, me, labelOf) })
+      if (message.newDevices)
+        items.push({
+          kind: 'note',
+          key: `devices ${message.seq}`,
+          text: describeNewDevices(message.newDevices, me, labelOf),
+        })
       continue
     }
     if (message.encryption === 'invalid') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: labelOf(message.sender) }), seq: message.seq })
+      items.push({
+        kind: 'note',
+        key: `at ${message.seq}`,
+        text: t('timeline.invalidHandshake', { actor: labelOf(message.sender) }),
+        seq: message.seq,
+      })
       continue
     }
     const since = notedSeq ?? message.seq - 1
     notedSeq = message.seq
-    for (const note of notes) if (note.after >= since && note.after < message.seq) items.push({ kind: 'note', key: note.key, text: note.text })
+    for (const note of notes)
+      if (note.after >= since && note.after < message.seq)
+        items.push({ kind: 'note', key: note.key, text: note.text })
     if (message.encryption === 'keys') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: describeNewDevices(message.newDevices ?? [], me, labelOf) })
+      items.push({
+        kind: 'note',
+        key: `at ${message.seq}`,
+        text: describeNewDevices(message.newDevices ?? [], me, labelOf),
+      })
       continue
     }
     const sameDay = before !== undefined && dayOf(before.at) === dayOf(message.at)
@@ -75,70 +125,146 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     const own = message.sender === me
     if (message.seq === dividerSeq) items.push({ kind: 'unread', key: 'unread' })
     if (message.system) {
-      if (!message.deleted) items.push({ kind: 'note', key: `at ${message.seq}`, text: message.text, seq: message.seq })
+      if (!message.deleted)
+        items.push({ kind: 'note', key: `at ${message.seq}`, text: message.text, seq: message.seq })
       before = message
       continue
     }
-    const follows = sameDay && before?.sender === message.sender && message.at - before.at < GROUPING_WINDOW_MS && items.at(-1)?.kind === 'message'
+    const follows =
+      sameDay &&
+      before?.sender === message.sender &&
+      message.at - before.at < GROUPING_WINDOW_MS &&
+      items.at(-1)?.kind === 'message'
     const state = own ? deliveryState(message.seq, conversation) : undefined
     // Keying own messages by id keeps the element stable when a queued message is stored.
-    const key = own && !keys.has(keyOf(message.messageId)) ? keyOf(message.messageId) : `at ${message.seq}`
+    const key =
+      own && !keys.has(keyOf(message.messageId)) ? keyOf(message.messageId) : `at ${message.seq}`
     keys.add(key)
-    const offersRecovery = !message.deleted && (message.encryption === 'before' || message.encryption === 'gone')
+    const offersRecovery =
+      !message.deleted && (message.encryption === 'before' || message.encryption === 'gone')
     if (offersRecovery && lastItem) lastItem.offersRecovery = false
-    lastItem = { kind: 'message', key, message, own, state, follows, repliedTo: bySeq.get(message.replyTo), offersRecovery }
+    lastItem = {
+      kind: 'message',
+      key,
+      message,
+      own,
+      state,
+      follows,
+      repliedTo: bySeq.get(message.replyTo),
+      offersRecovery,
+    }
     items.push(lastItem)
     before = message
   }
   if (input.hasNewer) return items
-  for (const note of notes) if (note.after >= (notedSeq ?? 0)) items.push({ kind: 'note', key: note.key, text: note.text })
-  for (const message of input.partials) items.push({ kind: 'partial', key: `partial ${message.sender} ${message.messageId}`, message })
-  const isPaused = conversation.pausedBy !== undefined || (conversation.encryptionStalled && !conversation.encrypted)
+  for (const note of notes)
+    if (note.after >= (notedSeq ?? 0)) items.push({ kind: 'note', key: note.key, text: note.text })
+  for (const message of input.partials)
+    items.push({ kind: 'partial', key: `partial ${message.sender} ${message.messageId}`, message })
+  const isPaused =
+    conversation.pausedBy !== undefined ||
+    (conversation.encryptionStalled && !conversation.encrypted)
   for (const message of input.pending) {
-    const state = message.status !== 'queued' ? message.status : isPaused ? 'paused' : input.online ? 'sending' : 'queued'
-    items.push({ kind: 'waiting', key: keyOf(message.messageId), message, state, repliedTo: bySeq.get(message.replyTo) })
+    const state =
+      message.status !== 'queued'
+        ? message.status
+        : isPaused
+          ? 'paused'
+          : input.online
+            ? 'sending'
+            : 'queued'
+    items.push({
+      kind: 'waiting',
+      key: keyOf(message.messageId),
+      message,
+      state,
+      repliedTo: bySeq.get(message.replyTo),
+    })
   }
   return items
 }
 
 /** A direct conversation's messages expire as deletions, which must not pile up as placeholders. */
-export function wasSetToDisappear({ seq }: Message, { conversation, changes }: Pick<TimelineInput, 'conversation' | 'changes'>): boolean {
+export function wasSetToDisappear(
+  { seq }: Message,
+  { conversation, changes }: Pick<TimelineInput, 'conversation' | 'changes'>,
+): boolean {
   if (conversation.kind !== 'direct') return false
-  const periods = changes.flatMap(({ after, what }) => (what.kind === 'retention' ? { after, seconds: what.seconds } : []))
-  return periods.length > 0 ? !!periods.findLast(({ after }) => after < seq)?.seconds : !!conversation.retention
+  const periods = changes.flatMap(({ after, what }) =>
+    what.kind === 'retention' ? { after, seconds: what.seconds } : [],
+  )
+  return periods.length > 0
+    ? !!periods.findLast(({ after }) => after < seq)?.seconds
+    : !!conversation.retention
 }
 
 /** A sender chooses its ids freely: the prefix keeps them apart from all other keys. */
-function keyOf(messageId: string): string { return `id ${messageId}` }
+function keyOf(messageId: string): string {
+  return `id ${messageId}`
+}
 
 /** Returns a sentence about the user's own new devices, and one about those of others. */
-function describeNewDevices(devices: NewDevice[], me: string, labelOf: (user: string) => string): string {
+function describeNewDevices(
+  devices: NewDevice[],
+  me: string,
+  labelOf: (user: string) => string,
+): string {
   const others = devices.filter(({ user }) => user !== me).map(({ user }) => user)
   const own = devices.length - others.length
   return [
     own > 0 && t('timeline.ownNewDevices', { count: own }),
-    others.length > 0 && t('timeline.newDevices', { count: others.length, names: formatList([...new Set(others)].map((user) => labelOf(user))) }),
-  ].filter(Boolean).join(' ')
+    others.length > 0 &&
+      t('timeline.newDevices', {
+        count: others.length,
+        names: formatList([...new Set(others)].map((user) => labelOf(user))),
+      }),
+  ]
+    .filter(Boolean)
+    .join(' ')
 }
 
-function dayOf(at: number): string { return new Date(at).toDateString() }
+function dayOf(at: number): string {
+  return new Date(at).toDateString()
+}
 
-const ROLE_KEYS = [undefined, 'timeline.madeMember', 'timeline.madeAdmin', 'timeline.madeOwner'] as const
+const ROLE_KEYS = [
+  undefined,
+  'timeline.madeMember',
+  'timeline.madeAdmin',
+  'timeline.madeOwner',
+] as const
 
-function describeChange(change: Change, conversation: TimelineInput['conversation'], me: string, labelOf: (user: string) => string): string {
+function describeChange(
+  change: Change,
+  conversation: TimelineInput['conversation'],
+  me: string,
+  labelOf: (user: string) => string,
+): string {
   const { by, what } = change
   const isCrowd = what.kind === 'added' && what.members.length > LABELLED_MEMBERS_MAX
   const name = (user: string) => (user === me ? t('timeline.you') : isCrowd ? user : labelOf(user))
   const isAdministrator = isByBackend(change, conversation)
-  const actor = isAdministrator ? { own: false, actor: t('timeline.administrator') } : { own: by === me, actor: labelOf(by) }
+  const actor = isAdministrator
+    ? { own: false, actor: t('timeline.administrator') }
+    : { own: by === me, actor: labelOf(by) }
   switch (what.kind) {
-    case 'renamed': return t('timeline.renamed', { ...actor, name: what.name })
-    case 'added': return t('timeline.added', { ...actor, members: formatList(what.members.map(name)) })
-    case 'removed': return what.member === by && !isAdministrator ? t('timeline.left', actor) : t('timeline.removed', { ...actor, member: name(what.member) })
-    case 'role': return t(ROLE_KEYS[what.role] ?? 'timeline.madeOther', { ...actor, member: name(what.member) })
+    case 'renamed':
+      return t('timeline.renamed', { ...actor, name: what.name })
+    case 'added':
+      return t('timeline.added', { ...actor, members: formatList(what.members.map(name)) })
+    case 'removed':
+      return what.member === by && !isAdministrator
+        ? t('timeline.left', actor)
+        : t('timeline.removed', { ...actor, member: name(what.member) })
+    case 'role':
+      return t(ROLE_KEYS[what.role] ?? 'timeline.madeOther', {
+        ...actor,
+        member: name(what.member),
+      })
     case 'retention':
       if (what.seconds === 0) return t('timeline.keepsForever', actor)
       return t('timeline.keepsFor', { ...actor, duration: formatDuration(what.seconds) })
-    default: return ''
+    default:
+      return ''
   }
 }

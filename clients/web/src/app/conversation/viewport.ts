@@ -3,14 +3,20 @@
 /** A message counts as seen although this much of its end is cut off. */
 const TOLERANCE_PX = 8
 
-export interface ShownMessage { seq: number; element: HTMLElement }
+export interface ShownMessage {
+  seq: number
+  element: HTMLElement
+}
 
 export const topOf = (element: Element): number => element.getBoundingClientRect().top
 const bottomOf = (element: Element): number => element.getBoundingClientRect().bottom
 
 /** Returns the log's messages, oldest first. */
 export function shownMessages(log: HTMLElement): ShownMessage[] {
-  return [...log.querySelectorAll<HTMLElement>('[id^="message-"]')].map((element) => ({ seq: Number(element.id.slice('message-'.length)), element }))
+  return [...log.querySelectorAll<HTMLElement>('[id^="message-"]')].map((element) => ({
+    seq: Number(element.id.slice('message-'.length)),
+    element,
+  }))
 }
 
 /** Returns the oldest message that is not wholly above the viewport. */
@@ -26,4 +32,6 @@ export function firstBelow(log: HTMLElement): ShownMessage | undefined {
 }
 
 /** Whether the user can see the log: the page is visible, and no thread covers it. */
-export function isOnScreen(log: HTMLElement): boolean { return !document.hidden && getComputedStyle(log).visibility === 'visible' }
+export function isOnScreen(log: HTMLElement): boolean {
+  return !document.hidden && getComputedStyle(log).visibility === 'visible'
+}

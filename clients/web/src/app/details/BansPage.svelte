@@ -6,7 +6,8 @@
   import { PAGE_SIZE } from './members'
   import { t } from '../i18n'
 
-  const { chat, groupId, reload }: { chat: Chat; groupId: string; reload: () => Promise<void> } = $props()
+  const { chat, groupId, reload }: { chat: Chat; groupId: string; reload: () => Promise<void> } =
+    $props()
   let users = $state.raw<string[]>()
   let next = $state<string | null>(null)
   let banning = $state(false)
@@ -35,13 +36,25 @@
 </script>
 
 <p class="small soft">{t('bans.about')}</p>
-<button class="main" onclick={() => { banning = true }}>{t('bans.add')}</button>
+<button
+  class="main"
+  onclick={() => {
+    banning = true
+  }}
+>
+  {t('bans.add')}
+</button>
 {#if users}
   <ul>
     {#each users as user (user)}
       <li>
         <UserRow {chat} {user}>
-          <button onclick={() => unban(user)} aria-label={t('bans.liftFor', { name: chat.labelOf(user) })}>{t('bans.lift')}</button>
+          <button
+            onclick={() => unban(user)}
+            aria-label={t('bans.liftFor', { name: chat.labelOf(user) })}
+          >
+            {t('bans.lift')}
+          </button>
         </UserRow>
       </li>
     {:else}{#if !next}<li class="soft">{t('bans.none')}</li>{/if}{/each}
@@ -51,6 +64,15 @@
 {#if next}<button onclick={() => load(next)}>{t('members.more')}</button>{/if}
 
 {#if banning}
-  <PeopleDialog {chat} title={t('bans.add')} action={t('members.action.ban')} explanation={t('bans.effect')} run={ban}
-    exclude={[chat.me, ...(users ?? [])]} close={() => { banning = false }} />
+  <PeopleDialog
+    {chat}
+    title={t('bans.add')}
+    action={t('members.action.ban')}
+    explanation={t('bans.effect')}
+    run={ban}
+    exclude={[chat.me, ...(users ?? [])]}
+    close={() => {
+      banning = false
+    }}
+  />
 {/if}

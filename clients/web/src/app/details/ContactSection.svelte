@@ -11,9 +11,19 @@
 
 <div>
   <Avatar {user} size="large" />
-  <p><bdi dir="ltr">@{user}</bdi><br /><span class="small soft">{chat.online ? formatPresence(chat.presence[user]) : ''}</span></p>
+  <p>
+    <bdi dir="ltr">@{user}</bdi><br /><span class="small soft">
+      {chat.online ? formatPresence(chat.presence[user]) : ''}
+    </span>
+  </p>
 </div>
 
 <style>
-  div { display: flex; align-items: center; gap: 0.8rem; margin-bottom: 0.8rem; overflow-wrap: anywhere; }
+  div {
+    display: flex;
+    align-items: center;
+    gap: 0.8rem;
+    margin-bottom: 0.8rem;
+    overflow-wrap: anywhere;
+  }
 </style>

@@ -11,7 +11,11 @@
   import RetentionPage from './RetentionPage.svelte'
   import { t } from '../i18n'
 
-  const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
+  const {
+    chat,
+    conversation,
+    close,
+  }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
 </script>
 
 <PagedSheet title={chat.titleOf(conversation)} backLabel={t('settings.back')} {close}>
@@ -22,7 +26,10 @@
   {/if}
 
   <RetentionPage {chat} {conversation} />
-  {#if conversation.peer.kind === 'group' || conversation.last > 0}<InboxSection {chat} {conversation} />{/if}
+  {#if conversation.peer.kind === 'group' || conversation.last > 0}<InboxSection
+      {chat}
+      {conversation}
+    />{/if}
 
   {#if conversation.peer.kind === 'group'}
     <LeaveSection {chat} {conversation} />

@@ -31,7 +31,9 @@
   $effect(() => {
     void chat.online // Try again after a reconnect.
     void reload()
-    return chat.client.on('conversation', (event) => { if (event.type === 'changed' && event.conversation.id === id) void reload() })
+    return chat.client.on('conversation', (event) => {
+      if (event.type === 'changed' && event.conversation.id === id) void reload()
+    })
   })
 </script>
 
@@ -44,16 +46,32 @@
 </div>
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 
-<SheetPage title={listsEverybody ? t('members.title') : t('members.admins')} icon="people"
-  value={listsEverybody ? formatNumber(group?.memberCount ?? memberCount) : ''}>
-  {#if group}<MembersPage {chat} {group} {reload} />{:else}<p class="soft">{problem || t('log.loading')}</p>{/if}
+<SheetPage
+  title={listsEverybody ? t('members.title') : t('members.admins')}
+  icon="people"
+  value={listsEverybody ? formatNumber(group?.memberCount ?? memberCount) : ''}
+>
+  {#if group}<MembersPage {chat} {group} {reload} />{:else}<p class="soft">
+      {problem || t('log.loading')}
+    </p>{/if}
 </SheetPage>
 {#if canManage}
-  <SheetPage title={t('invitations.title')} icon="invitation"><InvitationsPage {chat} {conversation} /></SheetPage>
-  <SheetPage title={t('bans.title')} icon="blocked"><BansPage {chat} {groupId} {reload} /></SheetPage>
-  <SheetPage title={t('rename.title')} icon="rename"><RenamePage {chat} {conversation} /></SheetPage>
+  <SheetPage title={t('invitations.title')} icon="invitation">
+    <InvitationsPage {chat} {conversation} />
+  </SheetPage>
+  <SheetPage title={t('bans.title')} icon="blocked">
+    <BansPage {chat} {groupId} {reload} />
+  </SheetPage>
+  <SheetPage title={t('rename.title')} icon="rename">
+    <RenamePage {chat} {conversation} />
+  </SheetPage>
 {/if}
 
 <style>
-  .about { display: flex; align-items: center; gap: 0.8rem; margin-bottom: 0.8rem; }
+  .about {
+    display: flex;
+    align-items: center;
+    gap: 0.8rem;
+    margin-bottom: 0.8rem;
+  }
 </style>

@@ -6,7 +6,11 @@
   import { t } from '../i18n'
 
   /** The client's calls that set and clear each flag. */
-  const CALLS = { pinned: ['pin', 'unpin'], archived: ['archive', 'unarchive'], muted: ['mute', 'unmute'] } as const
+  const CALLS = {
+    pinned: ['pin', 'unpin'],
+    archived: ['archive', 'unarchive'],
+    muted: ['mute', 'unmute'],
+  } as const
   type Flag = keyof typeof CALLS
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
@@ -15,7 +19,10 @@
   const flags = Object.keys(CALLS) as Flag[]
   let problem = $state('')
 
-  $effect(() => { for (const flag of flags) if (chosen[flag] === (conversation[flag] ?? false)) delete chosen[flag] })
+  $effect(() => {
+    for (const flag of flags)
+      if (chosen[flag] === (conversation[flag] ?? false)) delete chosen[flag]
+  })
 
   async function change(flag: Flag, value: boolean) {
     chosen[flag] = value
@@ -28,7 +35,13 @@
   <div>
     {#each flags as flag (flag)}
       <label class="choice">
-        <input type="checkbox" bind:checked={() => chosen[flag] ?? conversation[flag] ?? false, (value) => change(flag, value)} /> {t(`inbox.${flag}`)}
+        <input
+          type="checkbox"
+          bind:checked={
+            () => chosen[flag] ?? conversation[flag] ?? false, (value) => change(flag, value)
+          }
+        />
+        {t(`inbox.${flag}`)}
       </label>
     {/each}
   </div>

@@ -11,21 +11,46 @@
 
   function run(action: 'leave' | 'delete'): Promise<string> {
     const [model, groupId] = [chat, conversation.peer.name]
-    return model.attempt(async () => {
-      await (action === 'leave' ? model.client.leaveGroup(groupId) : model.client.deleteGroup(groupId))
-      model.show(undefined)
-    }, action === 'leave' ? { not_allowed: t('leave.lastOwner') } : {})
+    return model.attempt(
+      async () => {
+        await (action === 'leave'
+          ? model.client.leaveGroup(groupId)
+          : model.client.deleteGroup(groupId))
+        model.show(undefined)
+      },
+      action === 'leave' ? { not_allowed: t('leave.lastOwner') } : {},
+    )
   }
 </script>
 
 <div class="sheet-actions">
-  <button class="bad" onclick={() => { asking = 'leave' }}>{t('leave.open.leave', { kind })}</button>
-  {#if conversation.role === 'owner'}<button class="bad" onclick={() => { asking = 'delete' }}>{t('leave.open.delete', { kind })}</button>{/if}
+  <button
+    class="bad"
+    onclick={() => {
+      asking = 'leave'
+    }}
+  >
+    {t('leave.open.leave', { kind })}
+  </button>
+  {#if conversation.role === 'owner'}<button
+      class="bad"
+      onclick={() => {
+        asking = 'delete'
+      }}
+    >
+      {t('leave.open.delete', { kind })}
+    </button>{/if}
 </div>
 {#if asking}
   {@const action = asking}
-  <Confirm title={t(`leave.ask.${action}`, { title })} action={t(`leave.action.${action}`)} confirm={() => run(action)}
-    close={() => { asking = undefined }}>
+  <Confirm
+    title={t(`leave.ask.${action}`, { title })}
+    action={t(`leave.action.${action}`)}
+    confirm={() => run(action)}
+    close={() => {
+      asking = undefined
+    }}
+  >
     <p>{t(`leave.effect.${action}`, { kind })}</p>
   </Confirm>
 {/if}

@@ -9,7 +9,12 @@
   import { mayRemove, ROLES } from './members'
   import { t } from '../i18n'
 
-  interface Props { chat: Chat; group: Group; member: Member; changed: (isGone: boolean) => Promise<void> }
+  interface Props {
+    chat: Chat
+    group: Group
+    member: Member
+    changed: (isGone: boolean) => Promise<void>
+  }
   const { chat, group, member, changed }: Props = $props()
   const { userId, role } = $derived(member)
   const name = $derived(chat.labelOf(userId))
@@ -37,7 +42,15 @@
 <li>
   <UserRow {chat} user={userId} note={t('members.note', { role, own: userId === chat.me })}>
     {#if userId !== chat.me && mayRemove(group.role, role)}
-      <button class="icon" bind:this={more} onclick={() => { open = !open }} aria-expanded={open} aria-label={t('members.manage', { name })}>
+      <button
+        class="icon"
+        bind:this={more}
+        onclick={() => {
+          open = !open
+        }}
+        aria-expanded={open}
+        aria-label={t('members.manage', { name })}
+      >
         <Icon name="more" />
       </button>
     {/if}
@@ -54,13 +67,27 @@
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
   {#if asking}
     {@const action = asking}
-    <Confirm title={t(`members.ask.${action}`, { name })} action={t(`members.action.${action}`)} confirm={() => run(action)}
-      close={() => { asking = undefined }}>
+    <Confirm
+      title={t(`members.ask.${action}`, { name })}
+      action={t(`members.action.${action}`)}
+      confirm={() => run(action)}
+      close={() => {
+        asking = undefined
+      }}
+    >
       <p>{t(`members.effect.${action}`, { kind: group.kind })}</p>
     </Confirm>
   {/if}
 </li>
 
 <style>
-  div { display: flex; flex-wrap: wrap; margin-bottom: 0.4rem; scroll-margin-block: 0.5rem; padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); }
+  div {
+    display: flex;
+    flex-wrap: wrap;
+    margin-bottom: 0.4rem;
+    scroll-margin-block: 0.5rem;
+    padding: 0.25rem;
+    border: 1px solid var(--line);
+    border-radius: var(--round);
+  }
 </style>

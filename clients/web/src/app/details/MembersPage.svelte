@@ -8,7 +8,8 @@
   import { byRole, cursorBefore, PAGE_SIZE } from './members'
   import { t } from '../i18n'
 
-  const { chat, group, reload }: { chat: Chat; group: Group; reload: () => Promise<void> } = $props()
+  const { chat, group, reload }: { chat: Chat; group: Group; reload: () => Promise<void> } =
+    $props()
   const FIND_DELAY_MS = 250
   const canManage = $derived(group.role !== 'member')
   const isPaged = $derived(group.kind === 'channel' && canManage)
@@ -23,7 +24,11 @@
   const prefix = $derived(query.trim())
   const members = $derived.by(() => {
     const known = new Set(group.members.map(({ userId }) => userId))
-    const others = isPaged ? fetched.filter(({ userId }) => !known.has(userId)).map(({ userId }): Member => ({ userId, role: 'member' })) : []
+    const others = isPaged
+      ? fetched
+          .filter(({ userId }) => !known.has(userId))
+          .map(({ userId }): Member => ({ userId, role: 'member' }))
+      : []
     return [...byRole(group.members), ...others].filter(({ userId }) => userId.startsWith(prefix))
   })
 
@@ -32,9 +37,13 @@
     const [request, wanted] = [(requests += 1), prefix]
     loading = true
     const failure = await chat.attempt(async () => {
-      const page = wanted && !isValidId(`${wanted}a`)
-        ? { members: [], next: null }
-        : await chat.client.listMembers(group.groupId, { after: after ?? cursorBefore(wanted), limit: PAGE_SIZE })
+      const page =
+        wanted && !isValidId(`${wanted}a`)
+          ? { members: [], next: null }
+          : await chat.client.listMembers(group.groupId, {
+              after: after ?? cursorBefore(wanted),
+              limit: PAGE_SIZE,
+            })
       if (request !== requests) return
       fetched = [...(after ? fetched : []), ...page.members]
       next = page.next?.startsWith(wanted) ? page.next : null
@@ -62,11 +71,25 @@
   }
 </script>
 
-{#if canManage}<button class="main" onclick={() => { adding = true }}>{t('members.add')}</button>{/if}
+{#if canManage}<button
+    class="main"
+    onclick={() => {
+      adding = true
+    }}
+  >
+    {t('members.add')}
+  </button>{/if}
 {#if !canManage && group.kind === 'channel'}
   <p class="small soft">{t('members.hidden')}</p>
 {:else if group.memberCount > PAGE_SIZE || query}
-  <input type="search" bind:value={query} placeholder={t('members.find')} aria-label={t('members.find')} autocapitalize="none" spellcheck="false" />
+  <input
+    type="search"
+    bind:value={query}
+    placeholder={t('members.find')}
+    aria-label={t('members.find')}
+    autocapitalize="none"
+    spellcheck="false"
+  />
 {/if}
 <ul>
   {#each members.slice(0, limit) as member (member.userId)}
@@ -74,9 +97,20 @@
   {:else}<li class="soft">{loading ? t('log.loading') : t('members.none')}</li>{/each}
 </ul>
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-{#if members.length > limit || (isPaged && next)}<button onclick={showMore} disabled={loading}>{t('members.more')}</button>{/if}
+{#if members.length > limit || (isPaged && next)}<button onclick={showMore} disabled={loading}>
+    {t('members.more')}
+  </button>{/if}
 
 {#if adding}
-  <PeopleDialog {chat} title={t('members.add')} action={t('members.addAction')} harmless run={add}
-    exclude={group.members.map(({ userId }) => userId)} close={() => { adding = false }} />
+  <PeopleDialog
+    {chat}
+    title={t('members.add')}
+    action={t('members.addAction')}
+    harmless
+    run={add}
+    exclude={group.members.map(({ userId }) => userId)}
+    close={() => {
+      adding = false
+    }}
+  />
 {/if}

@@ -6,15 +6,40 @@
   import { t } from '../i18n'
 
   interface Props {
-    chat: Chat; title: string; action: string; explanation?: string; harmless?: boolean; exclude: string[]
-    run: (users: string[]) => Promise<void>; close: () => void
+    chat: Chat
+    title: string
+    action: string
+    explanation?: string
+    harmless?: boolean
+    exclude: string[]
+    run: (users: string[]) => Promise<void>
+    close: () => void
   }
-  const { chat, title, action, explanation = '', harmless = false, exclude, run, close }: Props = $props()
+  const {
+    chat,
+    title,
+    action,
+    explanation = '',
+    harmless = false,
+    exclude,
+    run,
+    close,
+  }: Props = $props()
   let selected = $state<string[]>([])
 </script>
 
-<Confirm {title} {action} {harmless} {close} disabled={selected.length === 0}
-  confirm={() => chat.attempt(() => run([...selected]), { blocked: t('members.blockedYou'), banned: t('members.banned') })}>
+<Confirm
+  {title}
+  {action}
+  {harmless}
+  {close}
+  disabled={selected.length === 0}
+  confirm={() =>
+    chat.attempt(() => run([...selected]), {
+      blocked: t('members.blockedYou'),
+      banned: t('members.banned'),
+    })}
+>
   {#if explanation}<p>{explanation}</p>{/if}
   <PeoplePicker {chat} bind:selected {exclude} label={t('members.people')} />
 </Confirm>

@@ -20,13 +20,25 @@
 </script>
 
 <form onsubmit={rename}>
-  <input bind:value={name} dir="auto" maxlength={NAME_LENGTH_MAX} required aria-label={t('rename.name')} />
+  <input
+    bind:value={name}
+    dir="auto"
+    maxlength={NAME_LENGTH_MAX}
+    required
+    aria-label={t('rename.name')}
+  />
   <button class="main" disabled={!name.trim()}>{t('rename.save')}</button>
 </form>
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 <p class="small soft" role="status">{saved && saved === name.trim() ? t('rename.saved') : ''}</p>
 
 <style>
-  form { display: flex; gap: 0.5rem; }
-  input { flex: 1; min-width: 0; }
+  form {
+    display: flex;
+    gap: 0.5rem;
+  }
+  input {
+    flex: 1;
+    min-width: 0;
+  }
 </style>

@@ -18,7 +18,10 @@
   let problem = $state('')
 
   const describe = (seconds: number) => (seconds > 0 ? formatDuration(seconds) : t('retention.off'))
-  const save = () => chat.attempt(() => chat.client.setRetention(peer, chosen), { no_such_conversation: t('retention.needsMessage') })
+  const save = () =>
+    chat.attempt(() => chat.client.setRetention(peer, chosen), {
+      no_such_conversation: t('retention.needsMessage'),
+    })
 
   async function submit(event: SubmitEvent) {
     event.preventDefault()
@@ -29,12 +32,19 @@
 </script>
 
 <SheetPage title={t('retention.title')} icon="timer" value={describe(current)}>
-  <p role="status">{current > 0 ? t('retention.current', { kind, duration: describe(current) }) : t('retention.currentOff')}</p>
+  <p role="status">
+    {current > 0
+      ? t('retention.current', { kind, duration: describe(current) })
+      : t('retention.currentOff')}
+  </p>
   {#if kind === 'direct' || conversation.role === 'owner'}
     <form onsubmit={submit}>
       <div role="radiogroup" aria-label={t('retention.period')}>
         {#each periods as seconds (seconds)}
-          <label class="choice"><input type="radio" name="retention" value={seconds} bind:group={chosen} /> {describe(seconds)}</label>
+          <label class="choice">
+            <input type="radio" name="retention" value={seconds} bind:group={chosen} />
+            {describe(seconds)}
+          </label>
         {/each}
       </div>
       <p class="small soft">{t('retention.about', { kind })}</p>
@@ -45,13 +55,25 @@
     <p class="small soft">{t('retention.ownersOnly')}</p>
   {/if}
   {#if asking}
-    <Confirm title={t('retention.ask')} action={t('retention.erase')} confirm={save} close={() => { asking = false }}>
+    <Confirm
+      title={t('retention.ask')}
+      action={t('retention.erase')}
+      confirm={save}
+      close={() => {
+        asking = false
+      }}
+    >
       <p>{t('retention.effect', { duration: describe(chosen) })}</p>
     </Confirm>
   {/if}
 </SheetPage>
 
 <style>
-  form { display: grid; gap: 0.8rem; }
-  button { justify-self: start; }
+  form {
+    display: grid;
+    gap: 0.8rem;
+  }
+  button {
+    justify-self: start;
+  }
 </style>

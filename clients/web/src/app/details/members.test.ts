@@ -4,7 +4,12 @@ import { expect, test } from 'vitest'
 import { byRole, cursorBefore } from './members'
 
 test('owners and admins are listed first', () => {
-  const members = byRole([{ userId: 'b', role: 'member' }, { userId: 'a', role: 'member' }, { userId: 'y', role: 'admin' }, { userId: 'z', role: 'owner' }])
+  const members = byRole([
+    { userId: 'b', role: 'member' },
+    { userId: 'a', role: 'member' },
+    { userId: 'y', role: 'admin' },
+    { userId: 'z', role: 'owner' },
+  ])
   expect(members.map(({ userId }) => userId)).toEqual(['z', 'y', 'a', 'b'])
 })
 

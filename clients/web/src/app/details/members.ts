@@ -8,15 +8,22 @@ export const ROLES: Role[] = ['owner', 'admin', 'member']
 
 /** Returns the owners, then the admins, then the others, each by id. */
 export function byRole(members: Member[]): Member[] {
-  return members.toSorted((one, other) => ROLES.indexOf(one.role) - ROLES.indexOf(other.role) || (one.userId < other.userId ? -1 : 1))
+  return members.toSorted(
+    (one, other) =>
+      ROLES.indexOf(one.role) - ROLES.indexOf(other.role) || (one.userId < other.userId ? -1 : 1),
+  )
 }
 
 /** Whether a user with the role `own` may remove or ban another one with the role `other`. */
-export function mayRemove(own: Role, other: Role): boolean { return own === 'owner' || (own === 'admin' && other === 'member') }
+export function mayRemove(own: Role, other: Role): boolean {
+  return own === 'owner' || (own === 'admin' && other === 'member')
+}
 
 /** Returns a cursor that sorts just before the ids that start with `prefix`. Ids consist of `!` to `~`. */
 export function cursorBefore(prefix: string): string {
   if (!prefix) return ''
   const [head, last] = [prefix.slice(0, -1), prefix.charCodeAt(prefix.length - 1)]
-  return last === '!'.charCodeAt(0) ? cursorBefore(head) : `${head}${String.fromCharCode(last - 1)}`.padEnd(255, '~')
+  return last === '!'.charCodeAt(0)
+    ? cursorBefore(head)
+    : `${head}${String.fromCharCode(last - 1)}`.padEnd(255, '~')
 }

@@ -10,7 +10,11 @@
 
   $effect(() => {
     const waiting = new AbortController()
-    void chat.attempt(() => chat.client.identity.approved(waiting.signal)).then((text) => { problem = text })
+    void chat
+      .attempt(() => chat.client.identity.approved(waiting.signal))
+      .then((text) => {
+        problem = text
+      })
     return () => waiting.abort()
   })
 </script>
@@ -23,13 +27,36 @@
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 <div class="buttons">
   {#if chat.backup.status.state === 'locked'}
-    <button class="outlined" onclick={() => { chat.backup.isDialogOpen = true }}>{t('approval.useRecoveryKey')}</button>
+    <button
+      class="outlined"
+      onclick={() => {
+        chat.backup.isDialogOpen = true
+      }}
+    >
+      {t('approval.useRecoveryKey')}
+    </button>
   {/if}
   <ResetIdentity {chat} />
 </div>
 
 <style>
-  .state { font-weight: 600; }
-  .code { padding: 0.6rem; border-radius: var(--round); background: var(--raised); font: 1rem/1.8 ui-monospace, 'Cascadia Mono', Menlo, monospace; text-align: center; }
-  .buttons { display: flex; flex-wrap: wrap; gap: 0.5rem; }
+  .state {
+    font-weight: 600;
+  }
+  .code {
+    padding: 0.6rem;
+    border-radius: var(--round);
+    background: var(--raised);
+    font:
+      1rem/1.8 ui-monospace,
+      'Cascadia Mono',
+      Menlo,
+      monospace;
+    text-align: center;
+  }
+  .buttons {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0.5rem;
+  }
 </style>

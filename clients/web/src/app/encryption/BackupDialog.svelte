@@ -9,5 +9,12 @@
 </script>
 
 {#if chat.backup.isDialogOpen}
-  <Sheet title={t('backup.title')} close={() => { chat.backup.isDialogOpen = false }}><BackupSection {chat} /></Sheet>
+  <Sheet
+    title={t('backup.title')}
+    close={() => {
+      chat.backup.isDialogOpen = false
+    }}
+  >
+    <BackupSection {chat} />
+  </Sheet>
 {/if}

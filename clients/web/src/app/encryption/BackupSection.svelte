@@ -15,7 +15,9 @@
   let busy = $state(false)
   let problem = $state('')
   let asking = $state<'replace' | 'delete' | undefined>()
-  const close = () => { asking = undefined }
+  const close = () => {
+    asking = undefined
+  }
 
   async function run(call: () => Promise<unknown>) {
     if (busy) return
@@ -27,10 +29,12 @@
   async function unlock(event: SubmitEvent) {
     event.preventDefault()
     let isMalformed = false
-    await run(() => backup.unlock(entered).catch((error: unknown) => {
-      isMalformed = error instanceof SynodError && error.code === 'invalid_request'
-      throw error
-    }))
+    await run(() =>
+      backup.unlock(entered).catch((error: unknown) => {
+        isMalformed = error instanceof SynodError && error.code === 'invalid_request'
+        throw error
+      }),
+    )
     if (isMalformed) problem = t('backup.malformedKey')
     if (!problem) entered = ''
   }
@@ -50,12 +54,22 @@
       {#if !problem}<p class="soft">{t('backup.checking')}</p>{/if}
     {:else if status.state === 'none'}
       <p>{t('backup.aboutNone')}</p>
-      <button class="main" disabled={busy} onclick={() => run(() => backup.create('create'))}>{t('backup.create')}</button>
+      <button class="main" disabled={busy} onclick={() => run(() => backup.create('create'))}>
+        {t('backup.create')}
+      </button>
     {:else if status.state === 'locked'}
       <p>{t('backup.aboutLocked')}</p>
       <form onsubmit={unlock}>
         <label for="recovery-key">{t('recoveryKey.label')}</label>
-        <input id="recovery-key" bind:value={entered} dir="ltr" autocomplete="off" autocapitalize="characters" spellcheck="false" required />
+        <input
+          id="recovery-key"
+          bind:value={entered}
+          dir="ltr"
+          autocomplete="off"
+          autocapitalize="characters"
+          spellcheck="false"
+          required
+        />
         <button class="main" disabled={busy}>{t('backup.unlock')}</button>
       </form>
     {:else}
@@ -67,39 +81,94 @@
           <progress value={status.restoreProgress} aria-label={t('backup.restoring')}></progress>
         {:else}
           <p>{status.uploaded ? t('backup.uploaded') : t('backup.uploading')}</p>
-          {#if status.restored > 0}<p class="small soft">{t('backup.restored', { count: status.restored })}</p>{/if}
+          {#if status.restored > 0}<p class="small soft">
+              {t('backup.restored', { count: status.restored })}
+            </p>{/if}
         {/if}
-        {#if status.damaged > 0}<p class="small problem">{t('backup.damaged', { count: status.damaged })}</p>{/if}
-        {#if status.problem}<p class="small problem">{t('backup.retrying', { reason: formatProblem(status.problem) })}</p>{/if}
+        {#if status.damaged > 0}<p class="small problem">
+            {t('backup.damaged', { count: status.damaged })}
+          </p>{/if}
+        {#if status.problem}<p class="small problem">
+            {t('backup.retrying', { reason: formatProblem(status.problem) })}
+          </p>{/if}
       </div>
     {/if}
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
     {#if status.state === 'locked' || status.state === 'active'}
       <div class="buttons">
-        <button class="outlined" disabled={isRestoring} onclick={() => { asking = 'replace' }}>
+        <button
+          class="outlined"
+          disabled={isRestoring}
+          onclick={() => {
+            asking = 'replace'
+          }}
+        >
           {status.state === 'locked' ? t('backup.lostKey') : t('backup.replace')}
         </button>
-        <button class="bad" onclick={() => { asking = 'delete' }}>{t('backup.delete')}</button>
+        <button
+          class="bad"
+          onclick={() => {
+            asking = 'delete'
+          }}
+        >
+          {t('backup.delete')}
+        </button>
       </div>
     {/if}
   {/if}
 </div>
 {#if asking === 'replace'}
-  <Confirm title={t('backup.replaceTitle')} action={t('backup.replaceAction')} confirm={() => chat.attempt(() => backup.create('replace'))} {close}>
+  <Confirm
+    title={t('backup.replaceTitle')}
+    action={t('backup.replaceAction')}
+    confirm={() => chat.attempt(() => backup.create('replace'))}
+    {close}
+  >
     <p>{status.state === 'locked' ? t('backup.replaceLocked') : t('backup.replaceActive')}</p>
   </Confirm>
 {:else if asking === 'delete'}
-  <Confirm title={t('backup.deleteTitle')} action={t('backup.deleteAction')} confirm={() => chat.attempt(chat.client.keyBackup.delete)} {close}>
+  <Confirm
+    title={t('backup.deleteTitle')}
+    action={t('backup.deleteAction')}
+    confirm={() => chat.attempt(chat.client.keyBackup.delete)}
+    {close}
+  >
     <p>{t('backup.deleteConsequences')}</p>
   </Confirm>
 {/if}
 
 <style>
-  .backup, form, .status { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.8rem; }
-  .backup > :global(button), form button { justify-self: start; }
-  form, .status { gap: 0.4rem; }
-  input { font-family: ui-monospace, 'Cascadia Mono', Menlo, monospace; }
-  .status { padding: 0.7rem 0.9rem; border-radius: var(--round); background: var(--raised); }
-  progress { width: 100%; }
-  .buttons { display: flex; flex-wrap: wrap; gap: 0.5rem; padding-top: 0.8rem; border-top: 1px solid var(--line); }
+  .backup,
+  form,
+  .status {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.8rem;
+  }
+  .backup > :global(button),
+  form button {
+    justify-self: start;
+  }
+  form,
+  .status {
+    gap: 0.4rem;
+  }
+  input {
+    font-family: ui-monospace, 'Cascadia Mono', Menlo, monospace;
+  }
+  .status {
+    padding: 0.7rem 0.9rem;
+    border-radius: var(--round);
+    background: var(--raised);
+  }
+  progress {
+    width: 100%;
+  }
+  .buttons {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0.5rem;
+    padding-top: 0.8rem;
+    border-top: 1px solid var(--line);
+  }
 </style>

@@ -12,7 +12,13 @@
   import { t } from '../i18n'
 
   /** In a group, `user` is the member whose safety number is shown at first. */
-  const { chat, conversation, user, close }: { chat: Chat; conversation: Conversation; user?: string | undefined; close: () => void } = $props()
+  const {
+    chat,
+    conversation,
+    user,
+    close,
+  }: { chat: Chat; conversation: Conversation; user?: string | undefined; close: () => void } =
+    $props()
   let problem = $state('')
   let busy = $state(false)
   let expanded = $derived(user)
@@ -40,27 +46,42 @@
       {:else if members.length === 0}
         {#if !loading}<p class="soft">{t('encryption.waitingForKeys')}</p>{/if}
       {:else if peer.kind === 'direct'}
-        {#each members.filter(({ userId }) => userId === peer.name) as member (member.userId)}<SafetyNumber {chat} {conversation} {member} />{/each}
+        {#each members.filter(({ userId }) => userId === peer.name) as member (member.userId)}<SafetyNumber
+            {chat}
+            {conversation}
+            {member}
+          />{/each}
       {:else}
         <p class="soft">{t('verification.chooseMember')}</p>
         <ul>
           {#each members as member (member.userId)}
             {@const isExpanded = expanded === member.userId}
             <li>
-              <button aria-expanded={isExpanded} onclick={() => { expanded = isExpanded ? undefined : member.userId }}>
+              <button
+                aria-expanded={isExpanded}
+                onclick={() => {
+                  expanded = isExpanded ? undefined : member.userId
+                }}
+              >
                 <Avatar user={member.userId} size="small" />
                 <span class="cut"><UserName user={member.userId} /></span>
                 <span class="small {member.state}">{t(`verification.state.${member.state}`)}</span>
               </button>
-              {#if isExpanded}<div class="about member" {@attach revealMenu}><SafetyNumber {chat} {conversation} {member} /></div>{/if}
+              {#if isExpanded}<div class="about member" {@attach revealMenu}>
+                  <SafetyNumber {chat} {conversation} {member} />
+                </div>{/if}
             </li>
           {/each}
         </ul>
       {/if}
     {:else if encryptionRequested}
-      <p role="status">{conversation.encryptionStalled ? t('encryption.stalled') : t('encryption.settingUp')}</p>
+      <p role="status">
+        {conversation.encryptionStalled ? t('encryption.stalled') : t('encryption.settingUp')}
+      </p>
     {:else}
-      <p>{peer.kind === 'group' ? t('encryption.offerGroup') : t('encryption.offerDirect', { name })}</p>
+      <p>
+        {peer.kind === 'group' ? t('encryption.offerGroup') : t('encryption.offerDirect', { name })}
+      </p>
       <p class="soft">{t('encryption.limits')}</p>
       {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
       <button class="main" onclick={enable} disabled={busy}>{t('encryption.enable')}</button>
@@ -69,12 +90,40 @@
 </Sheet>
 
 <style>
-  .about { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.9rem; overflow-wrap: anywhere; }
-  li > button { display: flex; align-items: center; gap: 0.7rem; width: calc(100% + 1rem); margin-inline: -0.5rem; padding-inline: 0.5rem; }
-  li .small { flex: none; margin-inline-start: auto; }
-  .member { margin-top: 0.4rem; }
-  li:not(:last-child) .member { margin-bottom: 0.4rem; padding-bottom: 0.9rem; border-bottom: 1px solid var(--line); }
-  .unverified { color: var(--soft); }
-  .verified { color: var(--good); }
-  .changed, .unapproved { color: var(--bad); }
+  .about {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.9rem;
+    overflow-wrap: anywhere;
+  }
+  li > button {
+    display: flex;
+    align-items: center;
+    gap: 0.7rem;
+    width: calc(100% + 1rem);
+    margin-inline: -0.5rem;
+    padding-inline: 0.5rem;
+  }
+  li .small {
+    flex: none;
+    margin-inline-start: auto;
+  }
+  .member {
+    margin-top: 0.4rem;
+  }
+  li:not(:last-child) .member {
+    margin-bottom: 0.4rem;
+    padding-bottom: 0.9rem;
+    border-bottom: 1px solid var(--line);
+  }
+  .unverified {
+    color: var(--soft);
+  }
+  .verified {
+    color: var(--good);
+  }
+  .changed,
+  .unapproved {
+    color: var(--bad);
+  }
 </style>

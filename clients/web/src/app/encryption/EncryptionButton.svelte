@@ -6,7 +6,11 @@
   import { observe } from '../common/observe'
   import { t } from '../i18n'
 
-  const { chat, conversation, onclick }: { chat: Chat; conversation: Conversation; onclick: () => void } = $props()
+  const {
+    chat,
+    conversation,
+    onclick,
+  }: { chat: Chat; conversation: Conversation; onclick: () => void } = $props()
   // svelte-ignore state_referenced_locally (a header belongs to one conversation)
   const verifications = observe(chat.client.verifications(conversation.peer))
   const state = $derived.by(() => {
@@ -17,18 +21,42 @@
   const ICONS = { off: 'unlocked', on: 'lock', verified: 'verified', warning: 'warning' } as const
 </script>
 
-<button class="icon {state}" {onclick} aria-label={t(`encryption.button.${state}`)} title={t(`encryption.button.${state}`)}>
+<button
+  class="icon {state}"
+  {onclick}
+  aria-label={t(`encryption.button.${state}`)}
+  title={t(`encryption.button.${state}`)}
+>
   <Icon name={ICONS[state]} />
-  {#if state === 'verified' || state === 'warning'}<span class="small">{t(`verification.state.${state}`)}</span>{/if}
+  {#if state === 'verified' || state === 'warning'}<span class="small">
+      {t(`verification.state.${state}`)}
+    </span>{/if}
 </button>
 
 <style>
-  .off { color: var(--soft); }
-  .verified { color: var(--good); }
-  .warning { color: var(--bad); }
-  span { display: none; }
+  .off {
+    color: var(--soft);
+  }
+  .verified {
+    color: var(--good);
+  }
+  .warning {
+    color: var(--bad);
+  }
+  span {
+    display: none;
+  }
   @media (min-width: 30rem) {
-    button:has(span) { display: inline-flex; gap: 0.35rem; width: auto; padding-inline: 0.6rem; border-radius: 1.2rem; }
-    span { display: inline; font-weight: 600; }
+    button:has(span) {
+      display: inline-flex;
+      gap: 0.35rem;
+      width: auto;
+      padding-inline: 0.6rem;
+      border-radius: 1.2rem;
+    }
+    span {
+      display: inline;
+      font-weight: 600;
+    }
   }
 </style>

@@ -13,17 +13,27 @@
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
   /** `users` are those that were named when it opened. A user whose devices change later still pauses sending. */
-  let dialog = $state.raw<{ kind: 'compare' | 'unverify'; users: string[] } | { kind: 'devices' } | undefined>()
+  let dialog = $state.raw<
+    { kind: 'compare' | 'unverify'; users: string[] } | { kind: 'devices' } | undefined
+  >()
   // svelte-ignore state_referenced_locally (a banner belongs to one conversation)
   const verifications = observe(chat.client.verifications(conversation.peer))
   // svelte-ignore state_referenced_locally (there is one client)
   const identity = observe(chat.client.identity)
   const isOther = (user: string) => user !== chat.client.userId
-  const hasChanged = (user: string) => verifications().members.some(({ userId, state }) => userId === user && state === 'changed')
-  const dismiss = () => chat.client.dismissWarnings(conversation.peer).catch((error: unknown) => chat.showError(error))
-  const close = () => { dialog = undefined }
-  const describe = (users: string[]) => ({ count: users.length, names: formatList(users.map((user) => chat.labelOf(user))) })
-  const unverify = (users: string[]) => chat.attempt(() => Promise.all(users.map((user) => chat.client.unverify(user))))
+  const hasChanged = (user: string) =>
+    verifications().members.some(({ userId, state }) => userId === user && state === 'changed')
+  const dismiss = () =>
+    chat.client.dismissWarnings(conversation.peer).catch((error: unknown) => chat.showError(error))
+  const close = () => {
+    dialog = undefined
+  }
+  const describe = (users: string[]) => ({
+    count: users.length,
+    names: formatList(users.map((user) => chat.labelOf(user))),
+  })
+  const unverify = (users: string[]) =>
+    chat.attempt(() => Promise.all(users.map((user) => chat.client.unverify(user))))
 </script>
 
 {#if conversation.pausedBy && !conversation.left}
@@ -40,9 +50,30 @@
       {#if isOwn}{t('pause.own')}{/if}
     </p>
     <div>
-      {#if changed.length > 0}<button class="main" onclick={() => { dialog = { kind: 'compare', users: changed } }}>{t('pause.compare')}</button>{/if}
-      {#if isOwn}<button class="main" onclick={() => { dialog = { kind: 'devices' } }}>{t('pause.reviewDevices')}</button>{/if}
-      {#if users.length > 0}<button class="outlined" onclick={() => { dialog = { kind: 'unverify', users } }}>{t('pause.sendAnyway')}</button>{/if}
+      {#if changed.length > 0}<button
+          class="main"
+          onclick={() => {
+            dialog = { kind: 'compare', users: changed }
+          }}
+        >
+          {t('pause.compare')}
+        </button>{/if}
+      {#if isOwn}<button
+          class="main"
+          onclick={() => {
+            dialog = { kind: 'devices' }
+          }}
+        >
+          {t('pause.reviewDevices')}
+        </button>{/if}
+      {#if users.length > 0}<button
+          class="outlined"
+          onclick={() => {
+            dialog = { kind: 'unverify', users }
+          }}
+        >
+          {t('pause.sendAnyway')}
+        </button>{/if}
     </div>
   </div>
 {:else if conversation.unapprovedDevices}
@@ -55,10 +86,20 @@
 {:else if conversation.encrypted && !conversation.left && identity().approvalCode}
   <div class="banner">
     <p>{t('approval.reminder')}</p>
-    <button class="outlined" onclick={() => { dialog = { kind: 'devices' } }}>{t('approval.start')}</button>
+    <button
+      class="outlined"
+      onclick={() => {
+        dialog = { kind: 'devices' }
+      }}
+    >
+      {t('approval.start')}
+    </button>
   </div>
 {:else if conversation.encryptionRequested && conversation.encryptionStalled && !conversation.encrypted}
-  <div class="banner"><Icon name="lock" /><p role="status">{t('encryption.stalled')}</p></div>
+  <div class="banner">
+    <Icon name="lock" />
+    <p role="status">{t('encryption.stalled')}</p>
+  </div>
 {/if}
 {#if dialog?.kind === 'compare'}
   <Encryption {chat} {conversation} user={dialog.users[0]} {close} />
@@ -66,16 +107,37 @@
   <Sheet title={t('devices.title')} {close}><DevicesSection {chat} /></Sheet>
 {:else if dialog}
   {@const { users } = dialog}
-  <Confirm title={t('pause.sendAnywayTitle')} action={t('pause.sendAnyway')} confirm={() => unverify(users)} {close}>
+  <Confirm
+    title={t('pause.sendAnywayTitle')}
+    action={t('pause.sendAnyway')}
+    confirm={() => unverify(users)}
+    {close}
+  >
     <p>{t('pause.sendAnywayConsequences', describe(users))}</p>
   </Confirm>
 {/if}
 
 <style>
   .banner {
-    display: flex; flex-wrap: wrap; align-items: center; gap: 0.5rem 0.7rem; padding: 0.7rem 1.1rem;
-    border-bottom: 1px solid var(--line); background: var(--raised); font-size: 0.9rem;
+    display: flex;
+    flex-wrap: wrap;
+    align-items: center;
+    gap: 0.5rem 0.7rem;
+    padding: 0.7rem 1.1rem;
+    border-bottom: 1px solid var(--line);
+    background: var(--raised);
+    font-size: 0.9rem;
   }
-  p { flex: 1 1 15rem; min-width: 0; max-height: 8rem; overflow: clip; overflow-wrap: anywhere; }
-  .banner div { display: flex; flex-wrap: wrap; gap: 0.4rem; }
+  p {
+    flex: 1 1 15rem;
+    min-width: 0;
+    max-height: 8rem;
+    overflow: clip;
+    overflow-wrap: anywhere;
+  }
+  .banner div {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0.4rem;
+  }
 </style>

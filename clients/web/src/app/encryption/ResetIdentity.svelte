@@ -8,9 +8,23 @@
   let isAsking = $state(false)
 </script>
 
-<button class="bad" onclick={() => { isAsking = true }}>{t('approval.reset')}</button>
+<button
+  class="bad"
+  onclick={() => {
+    isAsking = true
+  }}
+>
+  {t('approval.reset')}
+</button>
 {#if isAsking}
-  <Confirm title={t('approval.resetTitle')} action={t('approval.resetAction')} confirm={() => chat.attempt(chat.client.identity.reset)} close={() => { isAsking = false }}>
+  <Confirm
+    title={t('approval.resetTitle')}
+    action={t('approval.resetAction')}
+    confirm={() => chat.attempt(chat.client.identity.reset)}
+    close={() => {
+      isAsking = false
+    }}
+  >
     <p>{t('approval.resetConsequences')}</p>
   </Confirm>
 {/if}

@@ -5,7 +5,11 @@
   import type { Chat } from '../chat.svelte'
   import { t } from '../i18n'
 
-  const { chat, conversation, member }: { chat: Chat; conversation: Conversation; member: MemberVerification } = $props()
+  const {
+    chat,
+    conversation,
+    member,
+  }: { chat: Chat; conversation: Conversation; member: MemberVerification } = $props()
   const name = $derived(chat.labelOf(member.userId))
   let current = $state<string | undefined>()
   /** Never replaced unnoticed, or a click could verify a number that nobody compared. */
@@ -18,7 +22,9 @@
 
   $effect(() => {
     void version
-    void untrack(load).then((text) => { problem = text })
+    void untrack(load).then((text) => {
+      problem = text
+    })
   })
 
   function load() {
@@ -32,15 +38,27 @@
   async function toggle() {
     const { client } = chat
     const { userId } = member
-    problem = await chat.attempt(() => (isVerified ? client.unverify(userId) : client.verify(conversation.peer, shown!, userId)))
+    problem = await chat.attempt(() =>
+      isVerified ? client.unverify(userId) : client.verify(conversation.peer, shown!, userId),
+    )
     if (problem) await load()
   }
 </script>
 
-<p class="state {member.state}" role="status">{t(`verification.about.${member.state}`, { name })}</p>
+<p class="state {member.state}" role="status">
+  {t(`verification.about.${member.state}`, { name })}
+</p>
 {#if current !== shown}
   <p class="problem" role="alert">{t('verification.numberChanged')}</p>
-  <button class="outlined" onclick={() => { shown = current; problem = '' }}>{t('verification.showNew')}</button>
+  <button
+    class="outlined"
+    onclick={() => {
+      shown = current
+      problem = ''
+    }}
+  >
+    {t('verification.showNew')}
+  </button>
 {:else if shown}
   {#if !isVerified}<p>{t('encryption.compare')}</p>{/if}
   <div class="number" role="group" dir="ltr" aria-label={t('encryption.safetyNumber')}>{shown}</div>
@@ -55,13 +73,29 @@
 {/if}
 
 <style>
-  .state { font-weight: 600; }
-  .verified { color: var(--good); }
-  .changed, .unapproved { color: var(--bad); }
+  .state {
+    font-weight: 600;
+  }
+  .verified {
+    color: var(--good);
+  }
+  .changed,
+  .unapproved {
+    color: var(--bad);
+  }
   /* Three lines of four groups. */
   .number {
-    padding: 0.6rem calc(50% - 12ch); border-radius: var(--round); background: var(--raised);
-    font: 1.1rem/1.8 ui-monospace, 'Cascadia Mono', Menlo, monospace; text-align: center;
+    padding: 0.6rem calc(50% - 12ch);
+    border-radius: var(--round);
+    background: var(--raised);
+    font:
+      1.1rem/1.8 ui-monospace,
+      'Cascadia Mono',
+      Menlo,
+      monospace;
+    text-align: center;
   }
-  button { justify-self: start; }
+  button {
+    justify-self: start;
+  }
 </style>

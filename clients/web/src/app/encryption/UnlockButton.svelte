@@ -7,10 +7,24 @@
 </script>
 
 {#if chat.backup.status.state === 'locked'}
-  <button class="small" onclick={() => { chat.backup.isDialogOpen = true }}>{t('backupPrompt.action.unlock')}</button>
+  <button
+    class="small"
+    onclick={() => {
+      chat.backup.isDialogOpen = true
+    }}
+  >
+    {t('backupPrompt.action.unlock')}
+  </button>
 {/if}
 
 <style>
-  button { padding-inline: 0; color: var(--accent); font-weight: 600; text-decoration: underline; }
-  button:hover { background: none; }
+  button {
+    padding-inline: 0;
+    color: var(--accent);
+    font-weight: 600;
+    text-decoration: underline;
+  }
+  button:hover {
+    background: none;
+  }
 </style>

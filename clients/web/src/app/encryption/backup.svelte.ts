@@ -10,7 +10,10 @@ export class Backup {
   recoveryKey = $state('')
   readonly #status: () => KeyBackupStatus
 
-  constructor(private readonly client: Client, private readonly preferences: Preferences) {
+  constructor(
+    private readonly client: Client,
+    private readonly preferences: Preferences,
+  ) {
     this.#status = observe(client.keyBackup)
     client.on('session', () => {
       this.isDialogOpen = false
@@ -18,10 +21,14 @@ export class Backup {
     })
   }
 
-  get status(): KeyBackupStatus { return this.#status() }
+  get status(): KeyBackupStatus {
+    return this.#status()
+  }
 
   /** The backup runs, but may be useless because nobody has its recovery key. */
-  get isKeyUnsaved(): boolean { return this.status.state === 'active' && this.preferences.values.recoveryKeyUnsaved }
+  get isKeyUnsaved(): boolean {
+    return this.status.state === 'active' && this.preferences.values.recoveryKeyUnsaved
+  }
 
   async create(how: 'create' | 'replace'): Promise<void> {
     const recoveryKey = await this.client.keyBackup[how]()

@@ -20,12 +20,16 @@
   let problem = $state('')
   let busy = $state(false)
 
-  async function load() { invitations = await chat.client.invitations.list(groupId) }
+  async function load() {
+    invitations = await chat.client.invitations.list(groupId)
+  }
   async function create(event: SubmitEvent) {
     event.preventDefault()
     busy = true
     status = ''
-    problem = await chat.attempt(() => chat.client.invitations.create(groupId, { ttlSeconds }).then(load))
+    problem = await chat.attempt(() =>
+      chat.client.invitations.create(groupId, { ttlSeconds }).then(load),
+    )
     busy = false
   }
   async function copy(token: string) {
@@ -43,13 +47,24 @@
       status = t('invitations.revoked')
     })
   }
-  $effect(() => { void chat.attempt(load).then((failure) => { problem = failure }) })
+  $effect(() => {
+    void chat.attempt(load).then((failure) => {
+      problem = failure
+    })
+  })
 </script>
 
-<p class="small soft">{t('invitations.about', { kind: conversation.kind, encrypted: conversation.encrypted ?? false })}</p>
+<p class="small soft">
+  {t('invitations.about', { kind: conversation.kind, encrypted: conversation.encrypted ?? false })}
+</p>
 <form onsubmit={create}>
-  <label class="field">{t('invitations.lifetime')}
-    <select bind:value={ttlSeconds}>{#each LIFETIMES as seconds (seconds)}<option value={seconds}>{formatDuration(seconds)}</option>{/each}</select>
+  <label class="field">
+    {t('invitations.lifetime')}
+    <select bind:value={ttlSeconds}>
+      {#each LIFETIMES as seconds (seconds)}<option value={seconds}>
+          {formatDuration(seconds)}
+        </option>{/each}
+    </select>
   </label>
   <button class="main" disabled={busy}>{t('invitations.create')}</button>
 </form>
@@ -57,36 +72,98 @@
 <ul>
   {#each invitations as { token, expiresAt } (token)}
     <li>
-      <input readonly dir="ltr" value={invitationLink(token)} aria-label={t('invitations.link')} onfocus={(event) => event.currentTarget.select()} />
+      <input
+        readonly
+        dir="ltr"
+        value={invitationLink(token)}
+        aria-label={t('invitations.link')}
+        onfocus={(event) => event.currentTarget.select()}
+      />
       <span class="small soft">{t('invitations.expires', { at: expiresAt })}</span>
-      <button onclick={() => copy(token)}>{copied === token ? t('invitations.copied') : t('invitations.copy')}</button>
-      <button class="bad" onclick={() => { revoking = { link: invitationLink(token), isPasted: false } }}>{t('invitations.revoke')}</button>
+      <button onclick={() => copy(token)}>
+        {copied === token ? t('invitations.copied') : t('invitations.copy')}
+      </button>
+      <button
+        class="bad"
+        onclick={() => {
+          revoking = { link: invitationLink(token), isPasted: false }
+        }}
+      >
+        {t('invitations.revoke')}
+      </button>
     </li>
   {/each}
 </ul>
 <p class="small soft" role="status">{status || t('invitations.local')}</p>
 <div class="sheet-actions">
-  <button class="bad" onclick={() => { revoking = { link: '', isPasted: true } }}>{t('invitations.revokeOther')}</button>
+  <button
+    class="bad"
+    onclick={() => {
+      revoking = { link: '', isPasted: true }
+    }}
+  >
+    {t('invitations.revokeOther')}
+  </button>
 </div>
 
 {#if revoking}
-  <Confirm title={t('invitations.ask')} action={t('invitations.revoke')} confirm={revoke} disabled={!invitationToken(revoking.link)}
-    close={() => { revoking = undefined }}>
+  <Confirm
+    title={t('invitations.ask')}
+    action={t('invitations.revoke')}
+    confirm={revoke}
+    disabled={!invitationToken(revoking.link)}
+    close={() => {
+      revoking = undefined
+    }}
+  >
     {#if revoking.isPasted}
-      <label class="field">{t('invitations.paste')}<input bind:value={revoking.link} dir="ltr" autocapitalize="none" spellcheck="false" /></label>
+      <label class="field">
+        {t('invitations.paste')}<input
+          bind:value={revoking.link}
+          dir="ltr"
+          autocapitalize="none"
+          spellcheck="false"
+        />
+      </label>
     {/if}
     <p>{t('invitations.effect')}</p>
   </Confirm>
 {/if}
 
 <style>
-  form { display: flex; align-items: end; gap: 0.5rem; }
-  label { flex: 1; }
-  form button, select { height: 2.6rem; }
-  ul { display: grid; gap: 0.6rem; }
-  ul:not(:has(li)) { display: none; }
-  li { display: flex; flex-wrap: wrap; align-items: center; gap: 0.3rem 0; }
-  li input { width: 100%; text-overflow: ellipsis; }
-  li span { flex: 1; }
-  .sheet-actions { margin-top: 0; }
+  form {
+    display: flex;
+    align-items: end;
+    gap: 0.5rem;
+  }
+  label {
+    flex: 1;
+  }
+  form button,
+  select {
+    height: 2.6rem;
+  }
+  ul {
+    display: grid;
+    gap: 0.6rem;
+  }
+  ul:not(:has(li)) {
+    display: none;
+  }
+  li {
+    display: flex;
+    flex-wrap: wrap;
+    align-items: center;
+    gap: 0.3rem 0;
+  }
+  li input {
+    width: 100%;
+    text-overflow: ellipsis;
+  }
+  li span {
+    flex: 1;
+  }
+  .sheet-actions {
+    margin-top: 0;
+  }
 </style>

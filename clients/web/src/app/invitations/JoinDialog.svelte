@@ -8,26 +8,55 @@
   import { t } from '../i18n'
 
   const { chat, token }: { chat: Chat; token: string } = $props()
-  const REFUSALS = { not_allowed: t('join.removed'), no_such_conversation: t('join.deleted'), banned: t('join.banned') }
+  const REFUSALS = {
+    not_allowed: t('join.removed'),
+    no_such_conversation: t('join.deleted'),
+    banned: t('join.banned'),
+  }
   let preview = $state.raw<InvitationPreview>()
   let problem = $state('')
 
   $effect(() => {
     void chat.online // Try again after a reconnect.
     if (preview) return
-    void chat.attempt(async () => { preview = await chat.client.invitations.preview(token) }, REFUSALS).then((failure) => { problem = failure })
+    void chat
+      .attempt(async () => {
+        preview = await chat.client.invitations.preview(token)
+      }, REFUSALS)
+      .then((failure) => {
+        problem = failure
+      })
   })
 
   // Both replace the URL, so that the token does not stay in the tab's history.
-  const join = () => chat.attempt(async () => chat.show(await chat.client.invitations.accept(token), { replace: true }), REFUSALS)
-  const close = () => { if (location.hash.startsWith('#invite=')) chat.show(undefined, { replace: true }) }
+  const join = () =>
+    chat.attempt(
+      async () => chat.show(await chat.client.invitations.accept(token), { replace: true }),
+      REFUSALS,
+    )
+  const close = () => {
+    if (location.hash.startsWith('#invite=')) chat.show(undefined, { replace: true })
+  }
 </script>
 
-<Confirm title={t('join.title')} action={t('join.action')} harmless disabled={!preview} confirm={join} {close}>
+<Confirm
+  title={t('join.title')}
+  action={t('join.action')}
+  harmless
+  disabled={!preview}
+  confirm={join}
+  {close}
+>
   {#if preview}
     {@const name = preview.name || t('join.unnamed')}
-    <div class="group"><Avatar {name} group size="large" /><h3 dir="auto">{name}</h3></div>
-    <div class="inviter"><p class="small soft">{t('join.by')}</p><UserRow {chat} user={preview.by} /></div>
+    <div class="group">
+      <Avatar {name} group size="large" />
+      <h3 dir="auto">{name}</h3>
+    </div>
+    <div class="inviter">
+      <p class="small soft">{t('join.by')}</p>
+      <UserRow {chat} user={preview.by} />
+    </div>
     <p class="small soft">{t('join.effect')}</p>
   {:else if problem}
     <p class="problem" role="alert">{problem}</p>
@@ -37,6 +66,14 @@
 </Confirm>
 
 <style>
-  .group { display: grid; justify-items: center; gap: 0.6rem; text-align: center; overflow: clip; }
-  .inviter { min-width: 0; }
+  .group {
+    display: grid;
+    justify-items: center;
+    gap: 0.6rem;
+    text-align: center;
+    overflow: clip;
+  }
+  .inviter {
+    min-width: 0;
+  }
 </style>

@@ -20,16 +20,36 @@
 
 <FileList>
   {#snippet tiles()}
-    {#each pictures as file, at (`${at} ${file.uri}`)}<Thumbnail {chat} {file} isTile={pictures.length > 1} open={() => { viewed = at }} />{/each}
+    {#each pictures as file, at (`${at} ${file.uri}`)}<Thumbnail
+        {chat}
+        {file}
+        isTile={pictures.length > 1}
+        open={() => {
+          viewed = at
+        }}
+      />{/each}
   {/snippet}
   {#each files as file, at (`${at} ${file.uri}`)}
     {#if file.kind === 'video'}<VideoPlayer {chat} {file} />
     {:else if file.kind === 'audio'}<AudioPlayer {chat} {file} />
     {:else if file.kind === 'file'}<FileRow {chat} {file} />
     {:else if file.kind === 'link'}
-      {#if /^https?:\/\//.test(file.uri) && URL.canParse(file.uri)}<a href={file.uri} target="_blank" rel="noopener noreferrer">{shorten(file.uri)}</a>
+      {#if /^https?:\/\//.test(file.uri) && URL.canParse(file.uri)}<a
+          href={file.uri}
+          target="_blank"
+          rel="noopener noreferrer"
+        >
+          {shorten(file.uri)}
+        </a>
       {:else}<p class="soft">{shorten(file.uri)}</p>{/if}
     {/if}
   {/each}
 </FileList>
-{#if viewed !== undefined && viewed < pictures.length}<Viewer {chat} {pictures} first={viewed} close={() => { viewed = undefined }} />{/if}
+{#if viewed !== undefined && viewed < pictures.length}<Viewer
+    {chat}
+    {pictures}
+    first={viewed}
+    close={() => {
+      viewed = undefined
+    }}
+  />{/if}

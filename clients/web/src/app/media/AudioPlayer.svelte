@@ -31,7 +31,12 @@
     if (transfer.isRunning) return transfer.cancel()
     if (isPlaying) return audio.pause()
     if (!isLoaded) {
-      if (!(await transfer.run((options) => chat.client.files.attach(audio, file.uri, { ...options, onError })))) return
+      if (
+        !(await transfer.run((options) =>
+          chat.client.files.attach(audio, file.uri, { ...options, onError }),
+        ))
+      )
+        return
       isLoaded = true
       if (position > 0) audio.currentTime = position
     }
@@ -46,33 +51,82 @@
   function onChange() {
     isPlaying = !audio.paused
     if (Number.isFinite(audio.duration)) measured = audio.duration
-    if (isLoaded && audio.readyState > 0 && !audio.seeking) position = audio.ended ? 0 : audio.currentTime
+    if (isLoaded && audio.readyState > 0 && !audio.seeking)
+      position = audio.ended ? 0 : audio.currentTime
   }
 </script>
 
 <div class="audio" role="group" aria-label={name}>
-  <audio bind:this={audio} onplay={onChange} onpause={onChange} ontimeupdate={onChange} ondurationchange={onChange} onended={onChange}></audio>
+  <audio
+    bind:this={audio}
+    onplay={onChange}
+    onpause={onChange}
+    ontimeupdate={onChange}
+    ondurationchange={onChange}
+    onended={onChange}
+  ></audio>
   <div class="controls">
-    <button class="icon main" onclick={toggle} aria-label={t(transfer.isRunning ? 'media.cancelDownload' : isPlaying ? 'media.pause' : 'media.play', { name })}>
+    <button
+      class="icon main"
+      onclick={toggle}
+      aria-label={t(
+        transfer.isRunning ? 'media.cancelDownload' : isPlaying ? 'media.pause' : 'media.play',
+        { name },
+      )}
+    >
       <Icon name={transfer.isRunning ? 'close' : isPlaying ? 'pause' : 'play'} />
     </button>
     {#if transfer.fraction !== undefined}
       <progress value={transfer.fraction} aria-label={t('media.downloading', { name })}></progress>
     {:else}
       <!-- With `step="any"` an arrow key moves by a hundredth. -->
-      <input type="range" min="0" max={duration} step="any" value={position} disabled={duration === 0} oninput={({ currentTarget }) => seek(currentTarget.valueAsNumber)}
-        aria-label={t('media.position')} aria-valuetext={t('media.positionOf', { position: formatPlayTime(position), duration: formatPlayTime(Math.round(duration)) })} />
+      <input
+        type="range"
+        min="0"
+        max={duration}
+        step="any"
+        value={position}
+        disabled={duration === 0}
+        oninput={({ currentTarget }) => seek(currentTarget.valueAsNumber)}
+        aria-label={t('media.position')}
+        aria-valuetext={t('media.positionOf', {
+          position: formatPlayTime(position),
+          duration: formatPlayTime(Math.round(duration)),
+        })}
+      />
     {/if}
-    {#if duration > 0}<span class="time small soft">{formatPlayTime(isPlaying || position > 0 ? position : Math.max(1, Math.round(duration)))}</span>{/if}
+    {#if duration > 0}<span class="time small soft">
+        {formatPlayTime(isPlaying || position > 0 ? position : Math.max(1, Math.round(duration)))}
+      </span>{/if}
   </div>
   {#if transfer.problem}<p class="small problem" role="alert">{transfer.problem}</p>{/if}
   {#if !file.voice || transfer.problem}<FileRow {chat} {file} />{/if}
 </div>
 
 <style>
-  .audio { width: 18rem; max-width: 100%; }
-  .controls { display: flex; align-items: center; gap: 0.6rem; }
-  input, progress { flex: 1; min-width: 0; margin: 0; padding: 0; border: 0; background: none; }
-  input { height: 1.6rem; }
-  .time { flex: none; font-variant-numeric: tabular-nums; }
+  .audio {
+    width: 18rem;
+    max-width: 100%;
+  }
+  .controls {
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+  }
+  input,
+  progress {
+    flex: 1;
+    min-width: 0;
+    margin: 0;
+    padding: 0;
+    border: 0;
+    background: none;
+  }
+  input {
+    height: 1.6rem;
+  }
+  .time {
+    flex: none;
+    font-variant-numeric: tabular-nums;
+  }
 </style>

@@ -11,7 +11,19 @@
 </div>
 
 <style>
-  .files { display: grid; grid-template-columns: minmax(0, auto); gap: 0.3rem; margin: 0.3rem 0 0.2rem; }
-  .tiles { display: flex; flex-wrap: wrap; align-items: center; gap: 0.3rem; }
-  .tiles:not(:has(:global(*))) { display: none; }
+  .files {
+    display: grid;
+    grid-template-columns: minmax(0, auto);
+    gap: 0.3rem;
+    margin: 0.3rem 0 0.2rem;
+  }
+  .tiles {
+    display: flex;
+    flex-wrap: wrap;
+    align-items: center;
+    gap: 0.3rem;
+  }
+  .tiles:not(:has(:global(*))) {
+    display: none;
+  }
 </style>

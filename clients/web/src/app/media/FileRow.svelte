@@ -19,17 +19,37 @@
 <div>
   <button onclick={toggle}>
     <Icon name={saving.isRunning ? 'close' : 'download'} />
-    <span class="sr-only">{t(saving.isRunning ? 'media.cancelDownload' : 'attachment.save', { name: file.name })}</span>
+    <span class="sr-only">
+      {t(saving.isRunning ? 'media.cancelDownload' : 'attachment.save', { name: file.name })}
+    </span>
     <bdi class="cut" aria-hidden="true">{file.name}</bdi>
     {#if file.size > 0}<span class="small soft">{formatSize(file.size)}</span>{/if}
   </button>
-  {#if saving.fraction !== undefined}<progress value={saving.fraction} aria-label={t('media.downloading', { name: file.name })}></progress>{/if}
+  {#if saving.fraction !== undefined}<progress
+      value={saving.fraction}
+      aria-label={t('media.downloading', { name: file.name })}
+    ></progress>{/if}
 </div>
 {#if saving.problem}<p class="small problem" role="alert">{saving.problem}</p>{/if}
 
 <style>
-  div { position: relative; }
-  button { display: flex; align-items: center; gap: 0.5rem; max-width: 100%; padding-inline: 0.3rem; }
-  span { flex: none; }
-  progress { position: absolute; inset: auto 0 0; width: 100%; height: 0.4rem; }
+  div {
+    position: relative;
+  }
+  button {
+    display: flex;
+    align-items: center;
+    gap: 0.5rem;
+    max-width: 100%;
+    padding-inline: 0.3rem;
+  }
+  span {
+    flex: none;
+  }
+  progress {
+    position: absolute;
+    inset: auto 0 0;
+    width: 100%;
+    height: 0.4rem;
+  }
 </style>

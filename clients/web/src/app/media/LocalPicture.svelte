@@ -9,9 +9,23 @@
   onMount(() => loader.load(read))
 </script>
 
-<div>{#if loader.picture}<img src={loader.picture.url} alt="" draggable="false" />{:else}<Icon name="picture" />{/if}</div>
+<div>
+  {#if loader.picture}<img src={loader.picture.url} alt="" draggable="false" />{:else}<Icon
+      name="picture"
+    />{/if}
+</div>
 
 <style>
-  div { display: flex; align-items: center; justify-content: center; width: 100%; height: 100%; }
-  img { width: 100%; height: 100%; object-fit: scale-down; }
+  div {
+    display: flex;
+    align-items: center;
+    justify-content: center;
+    width: 100%;
+    height: 100%;
+  }
+  img {
+    width: 100%;
+    height: 100%;
+    object-fit: scale-down;
+  }
 </style>

@@ -12,17 +12,32 @@
 
   const { chat, message }: { chat: Chat; message: PendingMessage } = $props()
   let latest = $state.raw<UploadProgress>()
-  const files = $derived(message.files.map((file, index) => ({
-    ...file, index, name: file.voice ? t('voice.note') : cleanFileName(file.name), isPicture: fileKind(file.type) === 'picture',
-    fraction: file.uri || index < (latest?.fileIndex ?? 0) ? 1 : latest?.fileIndex === index ? latest.fileFraction : 0,
-  })))
+  const files = $derived(
+    message.files.map((file, index) => ({
+      ...file,
+      index,
+      name: file.voice ? t('voice.note') : cleanFileName(file.name),
+      isPicture: fileKind(file.type) === 'picture',
+      fraction:
+        file.uri || index < (latest?.fileIndex ?? 0)
+          ? 1
+          : latest?.fileIndex === index
+            ? latest.fileFraction
+            : 0,
+    })),
+  )
   const pictures = $derived(files.filter(({ isPicture }) => isPicture))
 
-  $effect(() => chat.client.on('progress', (progress) => { if (progress.messageId === message.messageId) latest = progress }))
+  $effect(() =>
+    chat.client.on('progress', (progress) => {
+      if (progress.messageId === message.messageId) latest = progress
+    }),
+  )
 </script>
 
 {#snippet progress({ name, fraction }: { name: string; fraction: number })}
-  {#if !message.problem}<progress value={fraction} aria-label={t('media.uploading', { name })}></progress>{/if}
+  {#if !message.problem}<progress value={fraction} aria-label={t('media.uploading', { name })}
+    ></progress>{/if}
 {/snippet}
 
 <FileList>
@@ -36,15 +51,32 @@
   {/snippet}
   {#each files.filter(({ isPicture }) => !isPicture) as file (file.index)}
     <div>
-      <p><Icon name={file.voice ? 'microphone' : 'file'} /> <bdi class="cut">{file.name}</bdi> <span class="small soft">{formatSize(file.size)}</span></p>
+      <p>
+        <Icon name={file.voice ? 'microphone' : 'file'} /> <bdi class="cut">{file.name}</bdi>
+        <span class="small soft">{formatSize(file.size)}</span>
+      </p>
       {@render progress(file)}
     </div>
   {/each}
 </FileList>
 
 <style>
-  p { display: flex; align-items: center; gap: 0.4rem; }
-  span { flex: none; }
-  .over { display: flex; align-items: end; padding: 0.4rem; }
-  progress { display: block; width: 100%; height: 0.8rem; }
+  p {
+    display: flex;
+    align-items: center;
+    gap: 0.4rem;
+  }
+  span {
+    flex: none;
+  }
+  .over {
+    display: flex;
+    align-items: end;
+    padding: 0.4rem;
+  }
+  progress {
+    display: block;
+    width: 100%;
+    height: 0.8rem;
+  }
 </style>

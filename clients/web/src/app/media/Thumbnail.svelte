@@ -11,7 +11,12 @@
   import { PictureLoader } from './picture.svelte'
   import { whenNear } from './transfer.svelte'
 
-  const { chat, file, isTile, open }: { chat: Chat; file: AttachedFile; isTile: boolean; open: () => void } = $props()
+  const {
+    chat,
+    file,
+    isTile,
+    open,
+  }: { chat: Chat; file: AttachedFile; isTile: boolean; open: () => void } = $props()
   /** A larger picture is downloaded only by the viewer. */
   const AUTOMATIC_BYTES_MAX = 12 << 20
   const loader = new PictureLoader()
@@ -21,9 +26,17 @@
   const isLarge = $derived(file.size > AUTOMATIC_BYTES_MAX)
 
   function load() {
-    if (!isLarge) loader.load((options) => chat.client.download(file.uri, { ...options, maxBytes: AUTOMATIC_BYTES_MAX }))
+    if (!isLarge)
+      loader.load((options) =>
+        chat.client.download(file.uri, { ...options, maxBytes: AUTOMATIC_BYTES_MAX }),
+      )
   }
-  $effect(() => { if (chat.online) untrack(() => { if (failure?.retryable) load() }) })
+  $effect(() => {
+    if (chat.online)
+      untrack(() => {
+        if (failure?.retryable) load()
+      })
+  })
 </script>
 
 <Frame {size}>
@@ -43,6 +56,16 @@
 </Frame>
 
 <style>
-  button { display: flex; flex-direction: column; align-items: center; justify-content: center; padding: 0; color: var(--soft); cursor: zoom-in; }
-  span { max-width: 90%; }
+  button {
+    display: flex;
+    flex-direction: column;
+    align-items: center;
+    justify-content: center;
+    padding: 0;
+    color: var(--soft);
+    cursor: zoom-in;
+  }
+  span {
+    max-width: 90%;
+  }
 </style>

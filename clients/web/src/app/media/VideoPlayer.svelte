@@ -41,23 +41,45 @@
     video.play().catch(() => {}) // If the browser wants another click, the controls are there.
   }
   function load(maxBytes: number): Promise<boolean> {
-    return transfer.run((options) => chat.client.files.attach(video, file.uri, { ...options, maxBytes, onError }))
+    return transfer.run((options) =>
+      chat.client.files.attach(video, file.uri, { ...options, maxBytes, onError }),
+    )
   }
 </script>
 
 <div class="video" style:width="{size.width}px" {@attach whenNear(preload)}>
   <Frame {size}>
     <!-- svelte-ignore a11y_media_has_caption (people send what they have) -->
-    <video bind:this={video} hidden={!isLoaded} controls playsinline preload="metadata" aria-label={file.name}></video>
+    <video
+      bind:this={video}
+      hidden={!isLoaded}
+      controls
+      playsinline
+      preload="metadata"
+      aria-label={file.name}
+    ></video>
     {#if !isLoaded}
       <button onclick={() => (transfer.fraction === undefined ? play() : transfer.cancel())}>
-        <span class="sr-only">{t(transfer.fraction === undefined ? 'media.play' : 'media.cancelDownload', { name: file.name })}</span>
-        <span class="round"><Icon name={transfer.fraction === undefined ? 'play' : 'close'} size={24} /></span>
+        <span class="sr-only">
+          {t(transfer.fraction === undefined ? 'media.play' : 'media.cancelDownload', {
+            name: file.name,
+          })}
+        </span>
+        <span class="round">
+          <Icon name={transfer.fraction === undefined ? 'play' : 'close'} size={24} />
+        </span>
         {#if transfer.problem}<span class="small problem" role="alert">{transfer.problem}</span>
-        {:else if file.durationMs}<span class="small">{formatPlayTime(file.durationMs / 1_000)}</span>{/if}
+        {:else if file.durationMs}<span class="small">
+            {formatPlayTime(file.durationMs / 1_000)}
+          </span>{/if}
       </button>
       {#if transfer.fraction !== undefined}
-        <div class="progress"><progress value={transfer.fraction} aria-label={t('media.downloading', { name: file.name })}></progress></div>
+        <div class="progress">
+          <progress
+            value={transfer.fraction}
+            aria-label={t('media.downloading', { name: file.name })}
+          ></progress>
+        </div>
       {/if}
     {/if}
   </Frame>
@@ -65,10 +87,39 @@
 </div>
 
 <style>
-  .video { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.2rem; max-width: 100%; }
-  video { background: #000; }
-  button { display: flex; flex-direction: column; align-items: center; justify-content: center; gap: 0.3rem; }
-  .round { display: grid; place-items: center; flex: none; width: 3rem; height: 3rem; border-radius: 50%; background: var(--accent); color: var(--on-accent); }
-  .progress { display: flex; align-items: end; padding: 0.4rem 0.7rem; pointer-events: none; }
-  progress { width: 100%; }
+  .video {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.2rem;
+    max-width: 100%;
+  }
+  video {
+    background: #000;
+  }
+  button {
+    display: flex;
+    flex-direction: column;
+    align-items: center;
+    justify-content: center;
+    gap: 0.3rem;
+  }
+  .round {
+    display: grid;
+    place-items: center;
+    flex: none;
+    width: 3rem;
+    height: 3rem;
+    border-radius: 50%;
+    background: var(--accent);
+    color: var(--on-accent);
+  }
+  .progress {
+    display: flex;
+    align-items: end;
+    padding: 0.4rem 0.7rem;
+    pointer-events: none;
+  }
+  progress {
+    width: 100%;
+  }
 </style>

@@ -4,16 +4,26 @@ import { expect, test } from 'vitest'
 import { attachedFile, formatPlayTime, frameSize } from './files'
 
 test.each([
-  [900, 1600, 225, 400], [4000, 1000, 352, 88], [100, 80, 100, 80], [1, 1, 48, 48], [30_000, 2, 352, 48], [2, 30_000, 48, 400], [0, 5, 352, 264],
+  [900, 1600, 225, 400],
+  [4000, 1000, 352, 88],
+  [100, 80, 100, 80],
+  [1, 1, 48, 48],
+  [30_000, 2, 352, 48],
+  [2, 30_000, 48, 400],
+  [0, 5, 352, 264],
 ])('a picture of %i × %i gets a frame of %i × %i', (width, height, ...expected) => {
   expect(Object.values(frameSize({ width, height }, 'single'))).toEqual(expected)
 })
 
 test('only raster images of this cluster are pictures', () => {
   const asset = '0a'.repeat(16)
-  const kindOf = (uri: string, type: string) => attachedFile(uri, [{ asset, name: '', type, size: 1 }]).kind
-  expect(['IMAGE/PNG; a=b', 'image/svg+xml', 'text/html', 'audio/webm'].map((type) => kindOf(`/asset/${asset}`, type)))
-    .toEqual(['picture', 'file', 'file', 'audio'])
+  const kindOf = (uri: string, type: string) =>
+    attachedFile(uri, [{ asset, name: '', type, size: 1 }]).kind
+  expect(
+    ['IMAGE/PNG; a=b', 'image/svg+xml', 'text/html', 'audio/webm'].map((type) =>
+      kindOf(`/asset/${asset}`, type),
+    ),
+  ).toEqual(['picture', 'file', 'file', 'audio'])
   expect(kindOf('https://example.org/a.png#type=image/png', 'image/png')).toBe('link')
 })
 

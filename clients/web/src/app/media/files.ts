@@ -5,9 +5,17 @@ import { assetId, mediaInfo, type Attachment, type MediaInfo } from '@synod/sdk'
 import { fileMetadata } from '../format'
 
 export type FileKind = 'picture' | 'video' | 'audio' | 'file'
-export interface AttachedFile extends MediaInfo { uri: string; name: string; size: number; kind: FileKind | 'link' }
+export interface AttachedFile extends MediaInfo {
+  uri: string
+  name: string
+  size: number
+  kind: FileKind | 'link'
+}
 /** In CSS pixels. */
-export interface FrameSize { width: number; height: number }
+export interface FrameSize {
+  width: number
+  height: number
+}
 
 const SINGLE: FrameSize = { width: 352, height: 400 }
 const TILE: FrameSize = { width: 200, height: 160 }
@@ -31,11 +39,17 @@ export function attachedFile(uri: string, attachments: Attachment[] | undefined)
  * Returns the space for a picture or video, which is fixed before it loads. It has the content's
  * shape unless that is too thin, or unknown. A tile is one of several pictures.
  */
-export function frameSize({ width, height }: MediaInfo, style: 'single' | 'tile' | 'video'): FrameSize {
+export function frameSize(
+  { width, height }: MediaInfo,
+  style: 'single' | 'tile' | 'video',
+): FrameSize {
   const [max, min] = [style === 'tile' ? TILE : SINGLE, style === 'video' ? VIDEO_MIN : PICTURE_MIN]
   if (!width || !height) return { width: max.width, height: max.width * 0.75 }
   const scale = Math.min(1, max.width / width, max.height / height)
-  return { width: Math.max(min.width, Math.round(width * scale)), height: Math.max(min.height, Math.round(height * scale)) }
+  return {
+    width: Math.max(min.width, Math.round(width * scale)),
+    height: Math.max(min.height, Math.round(height * scale)),
+  }
 }
 
 const whole = new Intl.NumberFormat(undefined, { useGrouping: false })
@@ -43,7 +57,10 @@ const twoDigits = new Intl.NumberFormat(undefined, { minimumIntegerDigits: 2 })
 
 /** Formats a playing time, such as 0:07 or 1:02:03. */
 export function formatPlayTime(seconds: number): string {
-  const [hours, minutes, rest] = [seconds / 3_600, (seconds / 60) % 60, seconds % 60].map(Math.floor) as [number, number, number]
-  const parts = hours > 0 ? [whole.format(hours), twoDigits.format(minutes)] : [whole.format(minutes)]
+  const [hours, minutes, rest] = [seconds / 3_600, (seconds / 60) % 60, seconds % 60].map(
+    Math.floor,
+  ) as [number, number, number]
+  const parts =
+    hours > 0 ? [whole.format(hours), twoDigits.format(minutes)] : [whole.format(minutes)]
   return [...parts, twoDigits.format(rest)].join(':')
 }

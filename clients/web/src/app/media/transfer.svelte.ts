@@ -16,23 +16,34 @@ export class Transfer {
   error = $state.raw<unknown>()
   #controller: AbortController | undefined
 
-  constructor() { onDestroy(() => this.cancel()) }
+  constructor() {
+    onDestroy(() => this.cancel())
+  }
 
   /** The failure in plain words; empty if there is none. */
   get problem(): string {
     if (!this.error) return ''
     if (!(this.error instanceof SynodError)) return t('media.failed')
-    return ['not_found', 'asset_not_accessible'].includes(this.error.code) ? t('media.gone') : formatProblem(this.error.problem)
+    return ['not_found', 'asset_not_accessible'].includes(this.error.code)
+      ? t('media.gone')
+      : formatProblem(this.error.problem)
   }
 
   /** Cancels the previous call, and returns whether this one succeeded. Its signal aborts at the next `run` or `cancel`. */
-  async run(call: (options: DownloadOptions & { signal: AbortSignal }) => Promise<unknown>): Promise<boolean> {
+  async run(
+    call: (options: DownloadOptions & { signal: AbortSignal }) => Promise<unknown>,
+  ): Promise<boolean> {
     this.cancel()
     const { signal } = (this.#controller = new AbortController())
     this.isRunning = true
     this.error = undefined
     try {
-      await call({ signal, onProgress: (fraction) => { if (!signal.aborted && this.isRunning) this.fraction = fraction } })
+      await call({
+        signal,
+        onProgress: (fraction) => {
+          if (!signal.aborted && this.isRunning) this.fraction = fraction
+        },
+      })
       return !signal.aborted
     } catch (error) {
       if (!signal.aborted) this.error = error
@@ -54,18 +65,25 @@ export class Transfer {
 }
 
 /** Downloads a file to the user's disk. It is never opened, whatever its type. */
-export async function saveFile(client: Client, { uri, name }: AttachedFile, options: DownloadOptions): Promise<void> {
+export async function saveFile(
+  client: Client,
+  { uri, name }: AttachedFile,
+  options: DownloadOptions,
+): Promise<void> {
   saveBlob(await client.download(uri, options), name)
 }
 
 /** Calls `onNear` when the element first comes within a screen of the visible part of the log. */
 export function whenNear(onNear: () => void): Attachment {
   return (element) => {
-    const observer = new IntersectionObserver((entries) => {
-      if (!entries.some(({ isIntersecting }) => isIntersecting)) return
-      observer.disconnect()
-      onNear()
-    }, { root: element.closest('[role=log]'), rootMargin: '100% 0px' })
+    const observer = new IntersectionObserver(
+      (entries) => {
+        if (!entries.some(({ isIntersecting }) => isIntersecting)) return
+        observer.disconnect()
+        onNear()
+      },
+      { root: element.closest('[role=log]'), rootMargin: '100% 0px' },
+    )
     observer.observe(element)
     return () => observer.disconnect()
   }

@@ -17,8 +17,11 @@
   import { t } from '../i18n'
 
   interface Props {
-    chat: Chat; conversation: Conversation; item: Extract<TimelineItem, { kind: 'message' | 'waiting' }>
-    reply: (message: Message) => void; edit: (message: Message) => void
+    chat: Chat
+    conversation: Conversation
+    item: Extract<TimelineItem, { kind: 'message' | 'waiting' }>
+    reply: (message: Message) => void
+    edit: (message: Message) => void
     /** It is in the panel of a thread, and not in the conversation's log. */
     inThread?: boolean
   }
@@ -28,25 +31,49 @@
   const outgoing = $derived(item.kind === 'waiting' ? item.message : undefined)
   const own = $derived(item.kind === 'waiting' || item.own)
   const deleted = $derived(stored?.deleted ?? false)
-  const unreadable = $derived((['before', 'gone', 'forged', 'clear'] as const).find((reason) => reason === stored?.encryption))
+  const unreadable = $derived(
+    (['before', 'gone', 'forged', 'clear'] as const).find(
+      (reason) => reason === stored?.encryption,
+    ),
+  )
   const follows = $derived(item.kind === 'message' && item.follows)
 </script>
 
-<article class:own class:follows data-state={item.state} id={stored && !inThread ? `message-${stored.seq}` : undefined} tabindex="-1">
+<article
+  class:own
+  class:follows
+  data-state={item.state}
+  id={stored && !inThread ? `message-${stored.seq}` : undefined}
+  tabindex="-1"
+>
   <div class="bubble">
     {#if stored && !own && !follows && conversation.peer.kind === 'group'}
-      <p class="sender small"><Avatar user={stored.sender} size="tiny" /><UserName user={stored.sender} /></p>
+      <p class="sender small">
+        <Avatar user={stored.sender} size="tiny" /><UserName user={stored.sender} />
+      </p>
     {/if}
-    {#if isForwarded(item.message)}<p class="forwarded small soft"><Icon name="forward" size={14} /> {t('bubble.forwarded')}</p>{/if}
+    {#if isForwarded(item.message)}<p class="forwarded small soft">
+        <Icon name="forward" size={14} />
+        {t('bubble.forwarded')}
+      </p>{/if}
     {#if item.message.replyTo > 0 && !deleted && !(inThread && item.message.replyTo === item.message.thread)}
-      <button class="quote small" onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}>
-        {#if item.repliedTo}<MessagePreview who={chat.nameOf(item.repliedTo.sender)} what={messageSummary(item.repliedTo, chat)} />{:else}{t('bubble.earlierMessage')}{/if}
+      <button
+        class="quote small"
+        onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}
+      >
+        {#if item.repliedTo}<MessagePreview
+            who={chat.nameOf(item.repliedTo.sender)}
+            what={messageSummary(item.repliedTo, chat)}
+          />{:else}{t('bubble.earlierMessage')}{/if}
       </button>
     {/if}
     {#if deleted}
       <p class="soft">{stored?.deletedBy ? t('deletion.byAdmin') : t('bubble.deleted')}</p>
     {:else if unreadable}
-      <p class="soft sealed"><Icon name="lock" size={16} /> {t(`bubble.unreadable.${unreadable}`)}</p>
+      <p class="soft sealed">
+        <Icon name="lock" size={16} />
+        {t(`bubble.unreadable.${unreadable}`)}
+      </p>
       {#if item.kind === 'message' && item.offersRecovery}<UnlockButton {chat} />{/if}
     {:else}
       {#if stored?.uris.length}<Attachments {chat} message={stored} />{/if}
@@ -58,8 +85,17 @@
     {#if !inThread}<ThreadLink {chat} message={item.message} />{/if}
     <p class="foot small soft">
       {#if stored && stored.edits > 0 && !deleted}<span>{t('bubble.edited')}</span>{/if}
-      <time datetime={new Date(item.message.at).toISOString()} title={formatDateTime(item.message.at)}>{formatTime(item.message.at)}</time>
-      {#if item.state}<span class="state {item.state}" title={t(`bubble.state.${item.state}`)}><Icon name={item.state} size={16} /><span class="sr-only">{t(`bubble.state.${item.state}`)}</span></span>{/if}
+      <time
+        datetime={new Date(item.message.at).toISOString()}
+        title={formatDateTime(item.message.at)}
+      >
+        {formatTime(item.message.at)}
+      </time>
+      {#if item.state}<span class="state {item.state}" title={t(`bubble.state.${item.state}`)}>
+          <Icon name={item.state} size={16} /><span class="sr-only">
+            {t(`bubble.state.${item.state}`)}
+          </span>
+        </span>{/if}
     </p>
   </div>
 
@@ -67,19 +103,78 @@
 </article>
 
 <style>
-  article { display: grid; grid-template-columns: minmax(0, auto) auto 1fr; align-items: center; margin-top: 0.7rem; }
-  .follows { margin-top: 0.2rem; }
-  .own { grid-template-columns: 1fr auto minmax(0, auto); }
-  .bubble { grid-row: 1; max-width: min(38rem, 74vw); padding: 0.5rem 0.85rem 0.35rem; border-radius: var(--round); background: var(--panel); border: 1px solid var(--line); overflow-wrap: anywhere; }
-  .own .bubble { grid-column: 3; background: var(--own); border-color: transparent; }
-  .sender, .forwarded { display: flex; align-items: center; gap: 0.4rem; margin-bottom: 0.15rem; }
-  .sender { font-weight: 600; color: var(--accent); }
-  .sealed { display: flex; align-items: center; gap: 0.4rem; }
-  article:focus-visible { outline: none; }
-  article:focus-visible .bubble { outline: 2px solid var(--accent); }
-  .quote { display: block; max-width: 100%; min-height: 0; margin: 0.1rem 0 0.3rem; padding: 0 0.6rem; border-radius: 0; text-align: start; border-inline-start: 3px solid var(--accent); color: var(--soft); }
-  .foot { display: flex; justify-content: flex-end; gap: 0.4rem; font-size: 0.75rem; }
-  .own .bubble :global(.soft) { color: light-dark(#4a5653, #b9c6c1); }
-  .state.read { color: var(--accent); }
-  .state.failed { color: var(--bad); }
+  article {
+    display: grid;
+    grid-template-columns: minmax(0, auto) auto 1fr;
+    align-items: center;
+    margin-top: 0.7rem;
+  }
+  .follows {
+    margin-top: 0.2rem;
+  }
+  .own {
+    grid-template-columns: 1fr auto minmax(0, auto);
+  }
+  .bubble {
+    grid-row: 1;
+    max-width: min(38rem, 74vw);
+    padding: 0.5rem 0.85rem 0.35rem;
+    border-radius: var(--round);
+    background: var(--panel);
+    border: 1px solid var(--line);
+    overflow-wrap: anywhere;
+  }
+  .own .bubble {
+    grid-column: 3;
+    background: var(--own);
+    border-color: transparent;
+  }
+  .sender,
+  .forwarded {
+    display: flex;
+    align-items: center;
+    gap: 0.4rem;
+    margin-bottom: 0.15rem;
+  }
+  .sender {
+    font-weight: 600;
+    color: var(--accent);
+  }
+  .sealed {
+    display: flex;
+    align-items: center;
+    gap: 0.4rem;
+  }
+  article:focus-visible {
+    outline: none;
+  }
+  article:focus-visible .bubble {
+    outline: 2px solid var(--accent);
+  }
+  .quote {
+    display: block;
+    max-width: 100%;
+    min-height: 0;
+    margin: 0.1rem 0 0.3rem;
+    padding: 0 0.6rem;
+    border-radius: 0;
+    text-align: start;
+    border-inline-start: 3px solid var(--accent);
+    color: var(--soft);
+  }
+  .foot {
+    display: flex;
+    justify-content: flex-end;
+    gap: 0.4rem;
+    font-size: 0.75rem;
+  }
+  .own .bubble :global(.soft) {
+    color: light-dark(#4a5653, #b9c6c1);
+  }
+  .state.read {
+    color: var(--accent);
+  }
+  .state.failed {
+    color: var(--bad);
+  }
 </style>

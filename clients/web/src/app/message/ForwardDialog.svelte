@@ -22,32 +22,58 @@
   const closed = new AbortController()
   onDestroy(() => closed.abort())
 
-  const matches = (row: Conversation) => !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())
-  const isWritable = ({ kind, peer, canPost, left }: Conversation) => (kind === 'direct' ? !chat.blocked.includes(peer.name) : canPost && !left)
-  const targets = $derived(chat.conversations.filter((row) => isWritable(row) && matches(row)).slice(0, SHOWN_MAX))
+  const matches = (row: Conversation) =>
+    !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())
+  const isWritable = ({ kind, peer, canPost, left }: Conversation) =>
+    kind === 'direct' ? !chat.blocked.includes(peer.name) : canPost && !left
+  const targets = $derived(
+    chat.conversations.filter((row) => isWritable(row) && matches(row)).slice(0, SHOWN_MAX),
+  )
   const chosen = $derived(targets.find(({ id }) => id === chosenId))
 
   async function forward() {
     if (!chosen) return
     const { peer } = chosen
     isBusy = true
-    const problem = await chat.attempt(() => chat.client.forward(message, peer, { signal: closed.signal }))
+    const problem = await chat.attempt(() =>
+      chat.client.forward(message, peer, { signal: closed.signal }),
+    )
     isBusy = false
     if (!problem) chat.show(peer)
     return problem
   }
 </script>
 
-<Confirm title={t('forward.title')} action={isBusy ? t('forward.busy') : t('forward.action')} confirm={forward} {close} disabled={!chosen} harmless>
+<Confirm
+  title={t('forward.title')}
+  action={isBusy ? t('forward.busy') : t('forward.action')}
+  confirm={forward}
+  {close}
+  disabled={!chosen}
+  harmless
+>
   <p class="original small soft"><MessagePreview what={messageSummary(message, chat)} /></p>
-  <input type="search" bind:value={query} dir="auto" placeholder={t('forward.search')} aria-label={t('forward.search')} />
+  <input
+    type="search"
+    bind:value={query}
+    dir="auto"
+    placeholder={t('forward.search')}
+    aria-label={t('forward.search')}
+  />
   <div class="targets" role="radiogroup" aria-label={t('forward.targets')}>
     {#each targets as row (row.id)}
       <label>
         <input type="radio" name={group} value={row.id} bind:group={chosenId} />
-        <Avatar user={row.peer.kind === 'direct' ? row.peer.name : undefined} name={row.title} group={row.peer.kind === 'group'} size="small" />
+        <Avatar
+          user={row.peer.kind === 'direct' ? row.peer.name : undefined}
+          name={row.title}
+          group={row.peer.kind === 'group'}
+          size="small"
+        />
         <span class="cut name"><ConversationName conversation={row} /></span>
-        {#if row.encrypted}<Icon name="lock" size={16} /><span class="sr-only">{t('forward.encrypted')}</span>{/if}
+        {#if row.encrypted}<Icon name="lock" size={16} /><span class="sr-only">
+            {t('forward.encrypted')}
+          </span>{/if}
       </label>
     {:else}<p class="soft">{t('forward.none')}</p>{/each}
   </div>
@@ -57,12 +83,40 @@
 </Confirm>
 
 <style>
-  .original, .targets, input { min-width: 0; }
-  .original { padding-inline-start: 0.6rem; border-inline-start: 3px solid var(--accent); }
-  .targets { max-height: min(18rem, 38dvh); overflow-y: auto; }
-  label { position: relative; display: flex; align-items: center; gap: 0.6rem; min-height: 2.75rem; padding: 0.3rem 0.6rem; border-radius: 0.6rem; cursor: pointer; }
-  label:hover { background: var(--paper); }
-  label:has(:checked) { background: var(--raised); }
-  label input { flex: none; margin: 0; }
-  .name { flex: 1; }
+  .original,
+  .targets,
+  input {
+    min-width: 0;
+  }
+  .original {
+    padding-inline-start: 0.6rem;
+    border-inline-start: 3px solid var(--accent);
+  }
+  .targets {
+    max-height: min(18rem, 38dvh);
+    overflow-y: auto;
+  }
+  label {
+    position: relative;
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+    min-height: 2.75rem;
+    padding: 0.3rem 0.6rem;
+    border-radius: 0.6rem;
+    cursor: pointer;
+  }
+  label:hover {
+    background: var(--paper);
+  }
+  label:has(:checked) {
+    background: var(--raised);
+  }
+  label input {
+    flex: none;
+    margin: 0;
+  }
+  .name {
+    flex: 1;
+  }
 </style>

@@ -14,8 +14,13 @@
   import { t } from '../i18n'
 
   interface Props {
-    chat: Chat; conversation: Conversation; stored: Message | undefined; outgoing: PendingMessage | undefined; own: boolean
-    reply: (message: Message) => void; edit: (message: Message) => void
+    chat: Chat
+    conversation: Conversation
+    stored: Message | undefined
+    outgoing: PendingMessage | undefined
+    own: boolean
+    reply: (message: Message) => void
+    edit: (message: Message) => void
   }
   const { chat, conversation, stored, outgoing, own, reply, edit }: Props = $props()
   const REACTIONS = ['👍', '❤️', '😂', '😮', '😢', '🙏']
@@ -24,10 +29,15 @@
   let isForwarding = $state(false)
   let more: HTMLButtonElement | undefined = $state()
   let tools: HTMLElement | undefined = $state()
-  const hasComposer = $derived(conversation.kind === 'direct' ? !chat.blocked.includes(conversation.peer.name) : conversation.canPost)
+  const hasComposer = $derived(
+    conversation.kind === 'direct'
+      ? !chat.blocked.includes(conversation.peer.name)
+      : conversation.canPost,
+  )
   const reactions = $derived.by(() => {
     const usersByReaction = new Map<string, string[]>()
-    for (const { user, text } of stored?.reactions ?? []) usersByReaction.set(text, [...(usersByReaction.get(text) ?? []), user])
+    for (const { user, text } of stored?.reactions ?? [])
+      usersByReaction.set(text, [...(usersByReaction.get(text) ?? []), user])
     return [...usersByReaction]
   })
 
@@ -49,65 +59,216 @@
 </script>
 
 {#if stored && !stored.deleted && !conversation.left}
-  <button class="icon more" bind:this={more} onclick={toggle} aria-expanded={open} aria-label={t('actions.open')}><Icon name="more" size={18} /></button>
+  <button
+    class="icon more"
+    bind:this={more}
+    onclick={toggle}
+    aria-expanded={open}
+    aria-label={t('actions.open')}
+  >
+    <Icon name="more" size={18} />
+  </button>
 {/if}
 {#if reactions.length > 0}
   <div class="reactions">
     {#each reactions as [text, users] (text)}
       {@const names = formatList(users.map((user) => chat.labelOf(user)))}
-      <button class="small" onclick={() => react(text)} aria-pressed={users.includes(chat.me)} aria-label={t('actions.reactedBy', { reaction: text, users: names, count: users.length })}
-        title={names}>{text} {formatNumber(users.length)}</button>
+      <button
+        class="small"
+        onclick={() => react(text)}
+        aria-pressed={users.includes(chat.me)}
+        aria-label={t('actions.reactedBy', { reaction: text, users: names, count: users.length })}
+        title={names}
+      >
+        {text}
+        {formatNumber(users.length)}
+      </button>
     {/each}
   </div>
 {/if}
 {#if open && stored}
-  <div class="tools" bind:this={tools} {@attach revealMenu} role="toolbar" tabindex="-1" aria-label={t('actions.label')} onkeydown={(event) => { if (event.key === 'Escape') void toggle() }}>
+  <div
+    class="tools"
+    bind:this={tools}
+    {@attach revealMenu}
+    role="toolbar"
+    tabindex="-1"
+    aria-label={t('actions.label')}
+    onkeydown={(event) => {
+      if (event.key === 'Escape') void toggle()
+    }}
+  >
     {#if (stored.encryption ?? 'opened') === 'opened'}
-      {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label={t('actions.react', { reaction: text })}>{text}</button>{/each}
+      {#each REACTIONS as text (text)}<button
+          onclick={() => react(text)}
+          aria-label={t('actions.react', { reaction: text })}
+        >
+          {text}
+        </button>{/each}
     {/if}
-    {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>{t('actions.reply')}</button>{/if}
+    {#if hasComposer}<button
+        onclick={() => {
+          open = false
+          reply(stored)
+        }}
+      >
+        {t('actions.reply')}
+      </button>{/if}
     {#if hasComposer && chat.threadRoot !== (stored.thread ?? stored.seq)}
-      <button onclick={() => { open = false; chat.threadRoot = stored.thread ?? stored.seq }}>{t('thread.reply')}</button>
+      <button
+        onclick={() => {
+          open = false
+          chat.threadRoot = stored.thread ?? stored.seq
+        }}
+      >
+        {t('thread.reply')}
+      </button>
     {/if}
     {#if own && conversation.kind === 'group'}
-      <button onclick={() => { open = false; more?.focus(); chat.receiptsOf = stored }}>{t('receipts.title')}</button>
+      <button
+        onclick={() => {
+          open = false
+          more?.focus()
+          chat.receiptsOf = stored
+        }}
+      >
+        {t('receipts.title')}
+      </button>
     {/if}
-    {#if canForward(stored)}<button onclick={() => { open = false; more?.focus(); isForwarding = true }}>{t('actions.forward')}</button>{/if}
-    {#if hasComposer && own && stored.text}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
-    <ModerationButtons {chat} {conversation} message={stored} closeMenu={() => { open = false; more?.focus() }} />
+    {#if canForward(stored)}<button
+        onclick={() => {
+          open = false
+          more?.focus()
+          isForwarding = true
+        }}
+      >
+        {t('actions.forward')}
+      </button>{/if}
+    {#if hasComposer && own && stored.text}<button
+        onclick={() => {
+          open = false
+          edit(stored)
+        }}
+      >
+        {t('actions.edit')}
+      </button>{/if}
+    <ModerationButtons
+      {chat}
+      {conversation}
+      message={stored}
+      closeMenu={() => {
+        open = false
+        more?.focus()
+      }}
+    />
   </div>
 {/if}
-{#if isForwarding && stored && canForward(stored)}<ForwardDialog {chat} message={stored} close={() => { isForwarding = false }} />{/if}
+{#if isForwarding && stored && canForward(stored)}<ForwardDialog
+    {chat}
+    message={stored}
+    close={() => {
+      isForwarding = false
+    }}
+  />{/if}
 {#if outgoing?.problem}
   <div class="tools" role="alert">
     <span class="problem small">{formatProblem(outgoing.problem)}</span>
     <button onclick={() => chat.client.retry(outgoing.messageId)}>{t('actions.retry')}</button>
-    <button class="bad" onclick={() => chat.client.discard(outgoing.messageId)}>{t('actions.discard')}</button>
+    <button class="bad" onclick={() => chat.client.discard(outgoing.messageId)}>
+      {t('actions.discard')}
+    </button>
   </div>
 {:else if outgoing?.status === 'queued'}
-  <div class="tools late"><button class="small" onclick={() => chat.client.discard(outgoing.messageId)}>{t('actions.doNotSend')}</button></div>
+  <div class="tools late">
+    <button class="small" onclick={() => chat.client.discard(outgoing.messageId)}>
+      {t('actions.doNotSend')}
+    </button>
+  </div>
 {/if}
 
 <style>
-  :global(.own) > .more { grid-column: 2; grid-row: 1; }
-  :global(.own) > .reactions, :global(.own) > .tools { justify-self: end; }
+  :global(.own) > .more {
+    grid-column: 2;
+    grid-row: 1;
+  }
+  :global(.own) > .reactions,
+  :global(.own) > .tools {
+    justify-self: end;
+  }
   /* Stacked combining marks must not paint over other messages. */
-  .reactions button { overflow: clip; overflow-clip-margin: 0.25rem; }
-  .more { width: 2rem; height: 2rem; color: var(--soft); opacity: 0; }
-  :global(article:hover) .more, .more:focus-visible, .more[aria-expanded='true'] { opacity: 1; }
-  @media (hover: none) { .more { opacity: 0.7; } }
-  .reactions, .tools { grid-column: 1 / -1; display: flex; flex-wrap: wrap; align-items: center; gap: 0.25rem; margin-top: 0.25rem; }
-  .reactions button { padding: 0.1rem 0.55rem; border: 1px solid var(--line); background: var(--panel); border-radius: 1rem; }
-  .reactions button[aria-pressed='true'] { border-color: var(--accent); background: var(--own); }
-  .tools:has(button + button) { padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); }
+  .reactions button {
+    overflow: clip;
+    overflow-clip-margin: 0.25rem;
+  }
+  .more {
+    width: 2rem;
+    height: 2rem;
+    color: var(--soft);
+    opacity: 0;
+  }
+  :global(article:hover) .more,
+  .more:focus-visible,
+  .more[aria-expanded='true'] {
+    opacity: 1;
+  }
+  @media (hover: none) {
+    .more {
+      opacity: 0.7;
+    }
+  }
+  .reactions,
+  .tools {
+    grid-column: 1 / -1;
+    display: flex;
+    flex-wrap: wrap;
+    align-items: center;
+    gap: 0.25rem;
+    margin-top: 0.25rem;
+  }
+  .reactions button {
+    padding: 0.1rem 0.55rem;
+    border: 1px solid var(--line);
+    background: var(--panel);
+    border-radius: 1rem;
+  }
+  .reactions button[aria-pressed='true'] {
+    border-color: var(--accent);
+    background: var(--own);
+  }
+  .tools:has(button + button) {
+    padding: 0.25rem;
+    border: 1px solid var(--line);
+    border-radius: var(--round);
+    background: var(--panel);
+  }
   /* The button that leads to the newest message floats over the end of the log. */
-  [role='toolbar'] { scroll-margin-block: 0.5rem 5rem; }
+  [role='toolbar'] {
+    scroll-margin-block: 0.5rem 5rem;
+  }
   /* The log may be lower than the menu, as on a phone that is turned or shows its keyboard. */
   @media (max-height: 30rem) {
-    [role='toolbar'] { position: fixed; inset: auto 0.5rem 0.5rem; z-index: 3; max-height: calc(100dvh - 1rem); overflow-y: auto; box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%); }
+    [role='toolbar'] {
+      position: fixed;
+      inset: auto 0.5rem 0.5rem;
+      z-index: 3;
+      max-height: calc(100dvh - 1rem);
+      overflow-y: auto;
+      box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%);
+    }
   }
-  .tools .problem { padding: 0 0.5rem; }
+  .tools .problem {
+    padding: 0 0.5rem;
+  }
   /* Delay the button, so that the layout does not shift for messages that are sent immediately. */
-  .late { animation: late 0s 1.5s backwards; }
-  @keyframes late { from { height: 0; margin: 0; overflow: hidden; visibility: hidden; } }
+  .late {
+    animation: late 0s 1.5s backwards;
+  }
+  @keyframes late {
+    from {
+      height: 0;
+      margin: 0;
+      overflow: hidden;
+      visibility: hidden;
+    }
+  }
 </style>

@@ -25,11 +25,16 @@
     let isOpen = true
     void (async () => {
       while (isOpen) {
-        if (!document.hidden) problem = await chat.attempt(async () => { receipts = await chat.client.receipts(shown) })
+        if (!document.hidden)
+          problem = await chat.attempt(async () => {
+            receipts = await chat.client.receipts(shown)
+          })
         await new Promise((resolve) => setTimeout(resolve, REFRESH_MS))
       }
     })()
-    return () => { isOpen = false }
+    return () => {
+      isOpen = false
+    }
   })
 </script>
 
@@ -45,15 +50,37 @@
 <Sheet title={t('receipts.title')} {close}>
   <p class="quote soft"><MessagePreview what={messageSummary(message, chat)} /></p>
   {#if readBy.size > 0}{@render list(t('receipts.read', { count: readBy.size }), [...readBy])}{/if}
-  {#if received.length > 0}{@render list(t('receipts.received', { count: received.length }), received)}{/if}
+  {#if received.length > 0}{@render list(
+      t('receipts.received', { count: received.length }),
+      received,
+    )}{/if}
   {#if receipts && readBy.size + received.length === 0}<p>{t('receipts.nobody')}</p>{/if}
-  {#if problem}<p class="problem" role="alert">{problem}</p>{:else if !receipts}<p class="soft">{t('log.loading')}</p>{/if}
+  {#if problem}<p class="problem" role="alert">{problem}</p>{:else if !receipts}<p class="soft">
+      {t('log.loading')}
+    </p>{/if}
   <p class="hint small soft">{t('receipts.hint')}</p>
 </Sheet>
 
 <style>
-  .quote { margin-bottom: 1rem; padding-inline-start: 0.6rem; border-inline-start: 3px solid var(--accent); }
-  ul { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.4rem; max-height: 28dvh; overflow-y: auto; }
-  li { display: flex; align-items: center; gap: 0.6rem; }
-  .hint, .problem { margin-top: 1rem; }
+  .quote {
+    margin-bottom: 1rem;
+    padding-inline-start: 0.6rem;
+    border-inline-start: 3px solid var(--accent);
+  }
+  ul {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.4rem;
+    max-height: 28dvh;
+    overflow-y: auto;
+  }
+  li {
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+  }
+  .hint,
+  .problem {
+    margin-top: 1rem;
+  }
 </style>

@@ -18,7 +18,10 @@ const DEPTH_MAX = 4
 /** Scripts without spaces between words, or with particles that follow a word directly. */
 const UNSPACED = String.raw`\p{scx=Han}\p{scx=Hiragana}\p{scx=Katakana}\p{scx=Hangul}\p{scx=Thai}，：；！？（）`
 const BEFORE_OPENER = new RegExp(String.raw`^$|[\s*_~"'¿¡—\p{Ps}\p{Pi}${UNSPACED}]`, 'u')
-const AFTER_CLOSER = new RegExp(String.raw`^$|[\s*_~"'…—\p{Pe}\p{Pf}\p{Pi}\p{Terminal_Punctuation}${UNSPACED}]`, 'u')
+const AFTER_CLOSER = new RegExp(
+  String.raw`^$|[\s*_~"'…—\p{Pe}\p{Pf}\p{Pi}\p{Terminal_Punctuation}${UNSPACED}]`,
+  'u',
+)
 const NEXT_MARKUP = /[*_~`@[]|https?:\/\/|$/gi
 const LINK_START = /(?:\[([^[\]]{1,200})\]\()?(?=https?:\/\/)/iy
 
@@ -27,7 +30,9 @@ parser.inline.State = class extends parser.inline.State {
   override scanDelims(start: number, canSplitWord: boolean) {
     const { can_open, can_close, length } = super.scanDelims(start, canSplitWord)
     // Such as __init__ and *.txt.
-    const isName = (this.src[start] === '_' && length > 1) || /^\.\w/.test(this.src.slice(start + length, start + length + 2))
+    const isName =
+      (this.src[start] === '_' && length > 1) ||
+      /^\.\w/.test(this.src.slice(start + length, start + length + 2))
     return {
       length,
       can_open: can_open && !isName && BEFORE_OPENER.test(this.src.charAt(start - 1)),
@@ -65,7 +70,11 @@ function linkRule(state: StateInline): boolean {
     while (openers.has(href.charCodeAt(end - 1))) end -= 1
     href = leadingLink(href.slice(0, end))
   }
-  const content = label?.replace(/\p{Bidi_Control}/gu, '').replace(/\s+/g, ' ').trim() || href
+  const content =
+    label
+      ?.replace(/\p{Bidi_Control}/gu, '')
+      .replace(/\s+/g, ' ')
+      .trim() || href
   Object.assign(state.push('link', 'a', 0), { content, info: href })
   state.pos = start + href.length + (label ? 1 : 0)
   return true
@@ -97,7 +106,9 @@ export function parseInline(line: string, mentions: readonly string[]): Inline[]
     } else {
       const children = stack.pop()!
       const marker: Inline = { kind: 'text', text: token.markup }
-      const isEmoticon = children.every((child) => child.kind === 'text' && /^[!-/:-@[-`{-~]*$/.test(child.text)) // Such as *_*.
+      const isEmoticon = children.every(
+        (child) => child.kind === 'text' && /^[!-/:-@[-`{-~]*$/.test(child.text),
+      ) // Such as *_*.
       if (isEmoticon || stack.length > DEPTH_MAX) stack.at(-1)!.push(marker, ...children, marker)
       else stack.at(-1)!.push({ kind: token.tag as 'strong' | 'em' | 's', children })
     }

@@ -6,18 +6,27 @@ import { hiddenHost } from './links'
 import { mentionedIn, parseMarkup, plainText, type Block } from './markup'
 
 function show(nodes: (Block | Inline)[]): string {
-  return nodes.map((node) => {
-    if (node.kind === 'text') return node.text
-    if (node.kind === 'paragraph') return show(node.children)
-    if (node.kind === 'mention') return `mention{${node.user}}`
-    if (node.kind === 'link') return `link{${node.text === node.href ? '' : `${node.text}|`}${node.href}}`
-    if (node.kind === 'list') return node.items.map(({ number, children }) => `li${number ?? ''}{${show(children)}}`).join('')
-    return `${node.kind}{${'children' in node ? show(node.children) : node.text}}`
-  }).join('')
+  return nodes
+    .map((node) => {
+      if (node.kind === 'text') return node.text
+      if (node.kind === 'paragraph') return show(node.children)
+      if (node.kind === 'mention') return `mention{${node.user}}`
+      if (node.kind === 'link')
+        return `link{${node.text === node.href ? '' : `${node.text}|`}${node.href}}`
+      if (node.kind === 'list')
+        return node.items
+          .map(({ number, children }) => `li${number ?? ''}{${show(children)}}`)
+          .join('')
+      return `${node.kind}{${'children' in node ? show(node.children) : node.text}}`
+    })
+    .join('')
 }
 
 test.each([
-  ['**bold**, *italic*, _italic_ and ~~gone~~.', 'strong{bold}, em{italic}, em{italic} and s{gone}.'],
+  [
+    '**bold**, *italic*, _italic_ and ~~gone~~.',
+    'strong{bold}, em{italic}, em{italic} and s{gone}.',
+  ],
   ['(***both***)', '(em{strong{both}})'],
   ['这是**重点**内容', '这是strong{重点}内容'],
   ['run `a *b* https://c.org`', 'run code{a *b* https://c.org}'],
@@ -31,15 +40,50 @@ test.each([
   ['[the \u202e  docs](https://a.org/b_(c))!', 'link{the docs|https://a.org/b_(c)}!'],
   ['![alt](https://a.org/b.png)', '!link{alt|https://a.org/b.png}'],
   ['[a](https://b.org c)', '[a](link{https://b.org} c)'],
-  ['**@_al_**, @nobody `@_al_` https://a.org/@_al_', 'strong{mention{_al_}}, @nobody code{@_al_} link{https://a.org/@_al_}'],
-])('%j is formatted', (text, expected) => { expect(show(parseMarkup(text, ['_al_']))).toBe(expected) })
+  [
+    '**@_al_**, @nobody `@_al_` https://a.org/@_al_',
+    'strong{mention{_al_}}, @nobody code{@_al_} link{https://a.org/@_al_}',
+  ],
+])('%j is formatted', (text, expected) => {
+  expect(show(parseMarkup(text, ['_al_']))).toBe(expected)
+})
 
 test.each([
-  'snake_case_name and __init__', '2*3*4', '2 * 3 * 4', 'x**2 + y**2', '(a+b)*(c+d)*(e)', 'rm *.rs *.ts src/**/*.js', '~/a and ~/b, ~5~',
-  '1.', '1. Mai', '- me', '-1\n-2', '2024. A year\n2025. Another', '    indented\n\tlines  \n\n\n  stay', '\n', '# title\n---\n===', '***', '>_<', '>', '>5',
-  '<b>x</b> &amp; <script>', '¯\\_(ツ)_/¯', 'C:\\dir\\*.txt \\\\host', '(*_*) -_- ^_^ -_-', '*a\nb*', 'it`s\nthat`s', '```\nunclosed', '```\n```',
-  '[a](javascript:alert(1))', '[a](data:text/html,b)', '[a](//b.org)', '[a]: b', '| a |\n|---|',
-])('%j stays as typed', (text) => { expect(parseMarkup(text)).toEqual([{ kind: 'paragraph', children: [{ kind: 'text', text }] }]) })
+  'snake_case_name and __init__',
+  '2*3*4',
+  '2 * 3 * 4',
+  'x**2 + y**2',
+  '(a+b)*(c+d)*(e)',
+  'rm *.rs *.ts src/**/*.js',
+  '~/a and ~/b, ~5~',
+  '1.',
+  '1. Mai',
+  '- me',
+  '-1\n-2',
+  '2024. A year\n2025. Another',
+  '    indented\n\tlines  \n\n\n  stay',
+  '\n',
+  '# title\n---\n===',
+  '***',
+  '>_<',
+  '>',
+  '>5',
+  '<b>x</b> &amp; <script>',
+  '¯\\_(ツ)_/¯',
+  'C:\\dir\\*.txt \\\\host',
+  '(*_*) -_- ^_^ -_-',
+  '*a\nb*',
+  'it`s\nthat`s',
+  '```\nunclosed',
+  '```\n```',
+  '[a](javascript:alert(1))',
+  '[a](data:text/html,b)',
+  '[a](//b.org)',
+  '[a]: b',
+  '| a |\n|---|',
+])('%j stays as typed', (text) => {
+  expect(parseMarkup(text)).toEqual([{ kind: 'paragraph', children: [{ kind: 'text', text }] }])
+})
 
 test.each([
   ['https://a.org/b', 'https://a.org/b', undefined],
@@ -49,11 +93,31 @@ test.each([
   ['https://evil.org.bank.org', 'https://evil.org', 'evil.org'],
   ['https://bank.org@evil.org/', 'https://bank.org@evil.org/', 'evil.org'],
   ['https://аpple.com', 'https://аpple.com', 'xn--pple-43d.com'],
-])('the link %s to %s also shows the host %s', (text, href, host) => { expect(hiddenHost(text, href)).toBe(host) })
+])('the link %s to %s also shows the host %s', (text, href, host) => {
+  expect(hiddenHost(text, href)).toBe(host)
+})
 
-test.each([
-  '> ', '- ', '- a\n', '> a\nb\n', '*a* ', '*a\n', '[', '`', '@_al_ ', '```a\n', '```\na\n```\n', 'http://a ', '[a](http://', '\n', '*a _a ',
-].map((unit) => unit.repeat(65_000 / unit.length) + 'a').concat(`${'*a '.repeat(400)}${'a* '.repeat(400)}`))('pathological text %# gives a small, shallow tree', (text) => {
+test.each(
+  [
+    '> ',
+    '- ',
+    '- a\n',
+    '> a\nb\n',
+    '*a* ',
+    '*a\n',
+    '[',
+    '`',
+    '@_al_ ',
+    '```a\n',
+    '```\na\n```\n',
+    'http://a ',
+    '[a](http://',
+    '\n',
+    '*a _a ',
+  ]
+    .map((unit) => unit.repeat(65_000 / unit.length) + 'a')
+    .concat(`${'*a '.repeat(400)}${'a* '.repeat(400)}`),
+)('pathological text %# gives a small, shallow tree', (text) => {
   let [count, deepest] = [0, 0]
   const visit = (node: object, depth: number) => {
     count += 1
@@ -66,7 +130,9 @@ test.each([
 })
 
 test('a preview has no markup, and shows the target of a link', () => {
-  expect(plainText({ text: '**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```' }, { nameOf: String })).toBe('a b c (d.org)\n• e\n• f\ng')
+  expect(
+    plainText({ text: '**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```' }, { nameOf: String }),
+  ).toBe('a b c (d.org)\n• e\n• f\ng')
 })
 
 test.each([
@@ -78,16 +144,31 @@ test.each([
 })
 
 test('members are mentioned in any block, but not in code', () => {
-  expect(mentionedIn('@a `@b` @x\n> *@c*\n- @d\n- @a', ['a', 'b', 'c', 'd'])).toEqual(['a', 'c', 'd'])
+  expect(mentionedIn('@a `@b` @x\n> *@c*\n- @d\n- @a', ['a', 'b', 'c', 'd'])).toEqual([
+    'a',
+    'c',
+    'd',
+  ])
 })
 
-test.each(['aא', 'aא\n', '*aא* ', '漢'])('a long text of %j has short paragraphs and a short preview', (unit) => {
-  const text = unit.repeat(10_000)
-  const lengthOf = (node: object): number => ('text' in node ? String(node.text).length : (node as { children: object[] }).children.reduce((sum, child) => sum + lengthOf(child), 0))
-  expect(Math.max(...parseMarkup(text).map(lengthOf))).toBeLessThanOrEqual(1_501)
-  expect(plainText({ text }, { nameOf: String }).length).toBeLessThanOrEqual(201)
-})
+test.each(['aא', 'aא\n', '*aא* ', '漢'])(
+  'a long text of %j has short paragraphs and a short preview',
+  (unit) => {
+    const text = unit.repeat(10_000)
+    const lengthOf = (node: object): number =>
+      'text' in node
+        ? String(node.text).length
+        : (node as { children: object[] }).children.reduce((sum, child) => sum + lengthOf(child), 0)
+    expect(Math.max(...parseMarkup(text).map(lengthOf))).toBeLessThanOrEqual(1_501)
+    expect(plainText({ text }, { nameOf: String }).length).toBeLessThanOrEqual(201)
+  },
+)
 
-test.each([`${'\u0301'.repeat(20)}\``.repeat(4), '@a '.repeat(400)])('line %# stays as typed, because formatting would make it slow to lay out', (text) => {
-  expect(parseMarkup(text, ['a'])).toEqual([{ kind: 'paragraph', children: [{ kind: 'text', text }] }])
-})
+test.each([`${'\u0301'.repeat(20)}\``.repeat(4), '@a '.repeat(400)])(
+  'line %# stays as typed, because formatting would make it slow to lay out',
+  (text) => {
+    expect(parseMarkup(text, ['a'])).toEqual([
+      { kind: 'paragraph', children: [{ kind: 'text', text }] },
+    ])
+  },
+)

@@ -58,7 +58,11 @@ class Parser {
         appendLine(lines.slice(at).join('\n'), (text) => [{ kind: 'text', text }])
         break
       }
-      const match = this.#pre(lines, at) ?? (depth < DEPTH_MAX ? this.#quote(lines, at, depth) ?? this.#list(lines, at, depth, isInList) : undefined)
+      const match =
+        this.#pre(lines, at) ??
+        (depth < DEPTH_MAX
+          ? (this.#quote(lines, at, depth) ?? this.#list(lines, at, depth, isInList))
+          : undefined)
       if (match) blocks.push(match.block)
       else appendLine(lines[at]!, (text) => this.#line(text))
       at = match?.end ?? at + 1
@@ -73,33 +77,59 @@ class Parser {
   }
 
   #line(text: string): Inline[] {
-    const [markers, links] = [text.match(/[*_~`@[]/g)?.length ?? 0, text.match(/https?:\/\//gi)?.length ?? 0]
+    const [markers, links] = [
+      text.match(/[*_~`@[]/g)?.length ?? 0,
+      text.match(/https?:\/\//gi)?.length ?? 0,
+    ]
     if (markers + links === 0 || !this.#spend('links', links)) return [{ kind: 'text', text }]
     if (this.#spend('markers', markers)) {
       const nodes = parseInline(text, this.mentions)
       // Without its markers, the parts of a line can join into one long grapheme cluster.
       const shown = nodes.map((node) => toText(node, { nameOf: String })).join('')
-      if (limitGraphemes(shown) === shown && this.#spend('mentions', nodes.flatMap(mentionsOf).length)) return nodes
+      if (
+        limitGraphemes(shown) === shown &&
+        this.#spend('mentions', nodes.flatMap(mentionsOf).length)
+      )
+        return nodes
     }
-    return splitLinks(text).map(({ text, href }) => (href ? { kind: 'link', text, href } : { kind: 'text', text }))
+    return splitLinks(text).map(({ text, href }) =>
+      href ? { kind: 'link', text, href } : { kind: 'text', text },
+    )
   }
 
   #pre(lines: string[], start: number): Match {
     const first = lines[start]!
-    if (!first.startsWith(FENCE) || first.includes('`', FENCE.length) || !this.#spend('fences')) return undefined
+    if (!first.startsWith(FENCE) || first.includes('`', FENCE.length) || !this.#spend('fences'))
+      return undefined
     const close = indexFrom(lines, start + 1, (line) => line.trimEnd().endsWith(FENCE))
     if (close === lines.length) return undefined
-    const [head, tail] = [first.slice(FENCE.length), lines[close]!.trimEnd().slice(0, -FENCE.length)]
+    const [head, tail] = [
+      first.slice(FENCE.length),
+      lines[close]!.trimEnd().slice(0, -FENCE.length),
+    ]
     const body = lines.slice(start + 1, close)
     const isLanguage = !tail && body.length > 0 && /^[\w+#-]{1,20}$/.test(head.trim())
-    const text = [...(head.trim() && !isLanguage ? [head] : []), ...body, ...(tail.trim() ? [tail] : [])].join('\n')
+    const text = [
+      ...(head.trim() && !isLanguage ? [head] : []),
+      ...body,
+      ...(tail.trim() ? [tail] : []),
+    ].join('\n')
     return text.trim() ? { block: { kind: 'pre', text }, end: close + 1 } : undefined
   }
 
   #quote(lines: string[], start: number, depth: number): Match {
     if (!/^> +\S/.test(lines[start]!) || !this.#spend('blocks')) return undefined
     const end = indexFrom(lines, start, (line) => !QUOTE.test(line))
-    return { block: { kind: 'quote', children: this.blocks(lines.slice(start, end).map((line) => line.slice(2)), depth + 1) }, end }
+    return {
+      block: {
+        kind: 'quote',
+        children: this.blocks(
+          lines.slice(start, end).map((line) => line.slice(2)),
+          depth + 1,
+        ),
+      },
+      end,
+    }
   }
 
   /** A single line such as "1. Mai" or "- me" is a list only inside another list. */
@@ -111,12 +141,26 @@ class Parser {
       if (!marker || (items[0] && !items[0].number !== !digits) || !this.#spend('blocks')) break
       const next = indexFrom(lines, end + 1, (line) => !ITEM_CONTINUATION.test(line))
       const indent = ITEM_CONTINUATION.exec(lines[end + 1] ?? '')?.[0] ?? ''
-      const rest = lines.slice(end + 1, next).map((line) => (line.startsWith(indent) ? line.slice(indent.length) : line.trimStart()))
-      items.push({ number: digits ? Number(digits) : undefined, lines: [lines[end]!.slice(marker.length), ...rest] })
+      const rest = lines
+        .slice(end + 1, next)
+        .map((line) => (line.startsWith(indent) ? line.slice(indent.length) : line.trimStart()))
+      items.push({
+        number: digits ? Number(digits) : undefined,
+        lines: [lines[end]!.slice(marker.length), ...rest],
+      })
       end = next
     }
     if (items.length < (isInList ? 1 : 2)) return undefined
-    return { block: { kind: 'list', items: items.map((item) => ({ number: item.number, children: this.blocks(item.lines, depth + 1, true) })) }, end }
+    return {
+      block: {
+        kind: 'list',
+        items: items.map((item) => ({
+          number: item.number,
+          children: this.blocks(item.lines, depth + 1, true),
+        })),
+      },
+      end,
+    }
   }
 }
 
@@ -124,14 +168,17 @@ class Parser {
 function append(nodes: Inline[], more: Inline[]): Inline[] {
   for (const node of more) {
     const last = nodes.at(-1)
-    if (node.kind === 'text' && last?.kind === 'text') nodes[nodes.length - 1] = { kind: 'text', text: last.text + node.text }
+    if (node.kind === 'text' && last?.kind === 'text')
+      nodes[nodes.length - 1] = { kind: 'text', text: last.text + node.text }
     else nodes.push(node)
   }
   return nodes
 }
 
 /** Parses a message's text. `@id` is a mention only for the users in `mentions`. */
-export function parseMarkup(text: string, mentions: readonly string[] = []): Block[] { return new Parser(mentions).blocks(text.split('\n'), 0) }
+export function parseMarkup(text: string, mentions: readonly string[] = []): Block[] {
+  return new Parser(mentions).blocks(text.split('\n'), 0)
+}
 
 /** Returns what is shown of a message until the reader asks for more. A code block that it cuts is closed. */
 export function excerpt(text: string): string {
@@ -140,7 +187,9 @@ export function excerpt(text: string): string {
   return start.split(FENCE).length % 2 === 0 ? `${start.trimEnd()}\n${FENCE}` : start.trimEnd()
 }
 
-export interface UserNames { nameOf(userId: string): string }
+export interface UserNames {
+  nameOf(userId: string): string
+}
 
 /** Names the host that a link opens, as `MessageText` does. The start of an address such as `https://bank.com@evil.com` would mislead. */
 function linkText(text: string, href: string): string {
@@ -149,20 +198,38 @@ function linkText(text: string, href: string): string {
 }
 
 function toText(node: Block | Inline, names: UserNames): string {
-  const join = (nodes: (Block | Inline)[], separator: string) => nodes.map((child) => toText(child, names)).join(separator)
+  const join = (nodes: (Block | Inline)[], separator: string) =>
+    nodes.map((child) => toText(child, names)).join(separator)
   switch (node.kind) {
-    case 'text': case 'code': case 'pre': return node.text
-    case 'link': return linkText(node.text, node.href)
-    case 'mention': return `@${names.nameOf(node.user)}`
-    case 'quote': return `> ${join(node.children, '\n')}`
-    case 'list': return node.items.map(({ number, children }) => `${number ? `${number}.` : '•'} ${join(children, '\n')}`).join('\n')
-    default: return join(node.children, '')
+    case 'text':
+    case 'code':
+    case 'pre':
+      return node.text
+    case 'link':
+      return linkText(node.text, node.href)
+    case 'mention':
+      return `@${names.nameOf(node.user)}`
+    case 'quote':
+      return `> ${join(node.children, '\n')}`
+    case 'list':
+      return node.items
+        .map(({ number, children }) => `${number ? `${number}.` : '•'} ${join(children, '\n')}`)
+        .join('\n')
+    default:
+      return join(node.children, '')
   }
 }
 
 /** Returns the start of a message's text without its formatting and with the names of mentioned users, for previews. */
-export function plainText({ text, mentions }: { text: string; mentions?: readonly string[] | undefined }, names: UserNames): string {
-  return shorten(parseMarkup(excerpt(text), mentions).map((block) => toText(block, names)).join('\n'))
+export function plainText(
+  { text, mentions }: { text: string; mentions?: readonly string[] | undefined },
+  names: UserNames,
+): string {
+  return shorten(
+    parseMarkup(excerpt(text), mentions)
+      .map((block) => toText(block, names))
+      .join('\n'),
+  )
 }
 
 /** Returns those of `members` whom the text mentions outside code, in order. */
@@ -172,6 +239,7 @@ export function mentionedIn(text: string, members: readonly string[]): string[] 
 
 function mentionsOf(node: Block | Inline): string[] {
   if (node.kind === 'mention') return [node.user]
-  if (node.kind === 'list') return node.items.flatMap(({ children }) => children.flatMap(mentionsOf))
+  if (node.kind === 'list')
+    return node.items.flatMap(({ children }) => children.flatMap(mentionsOf))
   return 'children' in node ? node.children.flatMap(mentionsOf) : []
 }

@@ -18,12 +18,20 @@
 </script>
 
 <div class="sheet-actions">
-  <button class:bad={!isBlocked} onclick={toggle}>{isBlocked ? t('block.unblockUser') : t('block.open')}</button>
+  <button class:bad={!isBlocked} onclick={toggle}>
+    {isBlocked ? t('block.unblockUser') : t('block.open')}
+  </button>
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 </div>
 {#if asking}
-  <Confirm title={t('block.ask', { name })} action={t('block.action')} confirm={() => chat.attempt(() => chat.client.block(user))}
-    close={() => { asking = false }}>
+  <Confirm
+    title={t('block.ask', { name })}
+    action={t('block.action')}
+    confirm={() => chat.attempt(() => chat.client.block(user))}
+    close={() => {
+      asking = false
+    }}
+  >
     <p>{t('block.effect')}</p>
   </Confirm>
 {/if}

@@ -9,7 +9,9 @@
   let limit = $state(PAGE_SIZE)
   let problem = $state('')
 
-  async function unblock(user: string) { problem = await chat.attempt(() => chat.client.unblock(user)) }
+  async function unblock(user: string) {
+    problem = await chat.attempt(() => chat.client.unblock(user))
+  }
   $effect(() => chat.refreshBlocked())
 </script>
 
@@ -18,10 +20,21 @@
   {#each chat.blocked.slice(0, limit) as user (user)}
     <li>
       <UserRow {chat} {user}>
-        <button onclick={() => unblock(user)} aria-label={t('block.unblockName', { name: chat.labelOf(user) })}>{t('block.unblock')}</button>
+        <button
+          onclick={() => unblock(user)}
+          aria-label={t('block.unblockName', { name: chat.labelOf(user) })}
+        >
+          {t('block.unblock')}
+        </button>
       </UserRow>
     </li>
   {:else}<li class="soft">{t('block.none')}</li>{/each}
 </ul>
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-{#if chat.blocked.length > limit}<button onclick={() => { limit += PAGE_SIZE }}>{t('members.more')}</button>{/if}
+{#if chat.blocked.length > limit}<button
+    onclick={() => {
+      limit += PAGE_SIZE
+    }}
+  >
+    {t('members.more')}
+  </button>{/if}

@@ -10,15 +10,23 @@
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
-  const groupId = $derived(conversation.peer.kind === 'group' && !conversation.left ? conversation.peer.name : '')
-  const close = () => { chat.asking = undefined }
+  const groupId = $derived(
+    conversation.peer.kind === 'group' && !conversation.left ? conversation.peer.name : '',
+  )
+  const close = () => {
+    chat.asking = undefined
+  }
   onDestroy(close)
 
   // This stores the user's role, which decides whose messages they may delete. After a failure, the stored role applies.
-  $effect(() => { if (groupId && chat.online) chat.client.getGroup(groupId).catch(() => {}) })
+  $effect(() => {
+    if (groupId && chat.online) chat.client.getGroup(groupId).catch(() => {})
+  })
 
   /** Does not wait: while offline, the deletion is queued. */
-  function remove(message: Message) { chat.client.delete(message).catch((error: unknown) => chat.showError(error)) }
+  function remove(message: Message) {
+    chat.client.delete(message).catch((error: unknown) => chat.showError(error))
+  }
 </script>
 
 {#each chat.asking ? [chat.asking] : [] as { action, message } (message)}
@@ -27,7 +35,12 @@
   {:else if action === 'removeReaction'}
     <ReactionsDialog {chat} {message} {close} />
   {:else}
-    <Confirm title={t('deletion.ask')} action={t('deletion.action')} confirm={() => remove(message)} {close}>
+    <Confirm
+      title={t('deletion.ask')}
+      action={t('deletion.action')}
+      confirm={() => remove(message)}
+      {close}
+    >
       <QuotedMessage {chat} {message} />
       <p>{message.sender === chat.me ? t('deletion.effect') : t('deletion.effectAsAdmin')}</p>
     </Confirm>

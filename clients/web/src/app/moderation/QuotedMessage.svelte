@@ -8,8 +8,15 @@
   const { chat, message }: { chat: Chat; message: Message } = $props()
 </script>
 
-<blockquote class="soft"><MessagePreview who={chat.nameOf(message.sender)} what={messageSummary(message, chat)} /></blockquote>
+<blockquote class="soft">
+  <MessagePreview who={chat.nameOf(message.sender)} what={messageSummary(message, chat)} />
+</blockquote>
 
 <style>
-  blockquote { min-width: 0; margin: 0; padding: 0.2rem 0.7rem; border-inline-start: 3px solid var(--accent); }
+  blockquote {
+    min-width: 0;
+    margin: 0;
+    padding: 0.2rem 0.7rem;
+    border-inline-start: 3px solid var(--accent);
+  }
 </style>

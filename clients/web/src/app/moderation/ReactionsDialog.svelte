@@ -10,8 +10,13 @@
   let chosen = $state('')
 </script>
 
-<Confirm title={t('reactions.open')} action={t('reactions.remove')} disabled={!chosen} {close}
-  confirm={() => chat.attempt(() => chat.client.removeReaction(message, chosen))}>
+<Confirm
+  title={t('reactions.open')}
+  action={t('reactions.remove')}
+  disabled={!chosen}
+  {close}
+  confirm={() => chat.attempt(() => chat.client.removeReaction(message, chosen))}
+>
   <QuotedMessage {chat} {message} />
   <div role="radiogroup" aria-label={t('reactions.label')}>
     {#each message.reactions.filter(({ user }) => user !== chat.me) as { user, text } (user)}
@@ -25,5 +30,9 @@
 </Confirm>
 
 <style>
-  bdi { flex: none; max-width: 55%; overflow: clip; }
+  bdi {
+    flex: none;
+    max-width: 55%;
+    overflow: clip;
+  }
 </style>

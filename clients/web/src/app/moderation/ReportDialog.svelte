@@ -23,7 +23,11 @@
   function send(): Promise<string> {
     return chat.attempt(async () => {
       const options = canShareText && sharesText ? { text: message.text } : {}
-      await chat.client.report(message, [reason, details.trim()].filter(Boolean).join(': '), options)
+      await chat.client.report(
+        message,
+        [reason, details.trim()].filter(Boolean).join(': '),
+        options,
+      )
       if (blocks) await chat.client.block(message.sender)
       isSent = true
     })
@@ -33,21 +37,48 @@
 {#if showsReceipt}
   <Sheet title={t('report.sent')} {close}><p>{t('report.thanks')}</p></Sheet>
 {:else}
-  <Confirm title={t('report.title')} action={t('report.action')} confirm={send} disabled={!reason}
-    close={() => { if (isSent) showsReceipt = true; else close() }}>
+  <Confirm
+    title={t('report.title')}
+    action={t('report.action')}
+    confirm={send}
+    disabled={!reason}
+    close={() => {
+      if (isSent) showsReceipt = true
+      else close()
+    }}
+  >
     <QuotedMessage {chat} {message} />
     <div role="radiogroup" aria-label={t('report.reason')}>
       {#each REASONS as value (value)}
-        <label class="choice"><input type="radio" name="reason" {value} bind:group={reason} /> {t(`report.reason.${value}`)}</label>
+        <label class="choice">
+          <input type="radio" name="reason" {value} bind:group={reason} />
+          {t(`report.reason.${value}`)}
+        </label>
       {/each}
     </div>
-    <label class="field">{t('report.details')}<textarea bind:value={details} dir="auto" rows="2" maxlength={DETAILS_LENGTH_MAX}></textarea></label>
+    <label class="field">
+      {t('report.details')}<textarea
+        bind:value={details}
+        dir="auto"
+        rows="2"
+        maxlength={DETAILS_LENGTH_MAX}></textarea>
+    </label>
     <div>
-      {#if canShareText}<label class="choice"><input type="checkbox" bind:checked={sharesText} /> {t('report.shareText')}</label>{/if}
+      {#if canShareText}<label class="choice">
+          <input type="checkbox" bind:checked={sharesText} />
+          {t('report.shareText')}
+        </label>{/if}
       {#if !chat.blocked.includes(message.sender) || blocks}
-        <label class="choice"><input type="checkbox" bind:checked={blocks} /> {t('report.block')}</label>
+        <label class="choice">
+          <input type="checkbox" bind:checked={blocks} />
+          {t('report.block')}
+        </label>
       {/if}
     </div>
-    <p class="small soft">{message.encryption ? t('report.seenEncrypted', { text: canShareText && sharesText }) : t('report.seen')}</p>
+    <p class="small soft">
+      {message.encryption
+        ? t('report.seenEncrypted', { text: canShareText && sharesText })
+        : t('report.seen')}
+    </p>
   </Confirm>
 {/if}

@@ -16,15 +16,28 @@
   {#if notifications.enabled}
     <p class="small soft" role="status">{t(`notifications.push.${notifications.push}`)}</p>
     <label>
-      <input type="checkbox" bind:checked={() => preferences.values.notifyWithText, (notifyWithText) => preferences.set({ notifyWithText })} />
+      <input
+        type="checkbox"
+        bind:checked={
+          () => preferences.values.notifyWithText,
+          (notifyWithText) => preferences.set({ notifyWithText })
+        }
+      />
       {t('notifications.withText')}
     </label>
   {/if}
-  <button class={notifications.enabled ? 'outlined' : 'main'} onclick={() => notifications.setEnabled(!notifications.enabled)}>
+  <button
+    class={notifications.enabled ? 'outlined' : 'main'}
+    onclick={() => notifications.setEnabled(!notifications.enabled)}
+  >
     {notifications.enabled ? t('notifications.turnOff') : t('notifications.turnOn')}
   </button>
 {/if}
 
 <style>
-  label { display: flex; align-items: center; gap: 0.6rem; }
+  label {
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+  }
 </style>

@@ -21,10 +21,16 @@ export class Notifications {
   constructor(private readonly chat: Chat) {
     if (this.#clicked) history.replaceState(null, '', location.pathname)
     if (this.permission === 'unsupported') return
-    void navigator.serviceWorker.ready.then((worker) => { this.#worker = worker })
-    navigator.serviceWorker.onmessage = ({ data }) => { this.#clicked = data?.openConversation }
+    void navigator.serviceWorker.ready.then((worker) => {
+      this.#worker = worker
+    })
+    navigator.serviceWorker.onmessage = ({ data }) => {
+      this.#clicked = data?.openConversation
+    }
     // The user changes the permission in the browser's own interface.
-    addEventListener('focus', () => { this.permission = currentPermission() })
+    addEventListener('focus', () => {
+      this.permission = currentPermission()
+    })
     $effect.root(() => {
       $effect(() => this.#openClicked())
       $effect(() => this.#runNotifier())
@@ -32,7 +38,9 @@ export class Notifications {
     })
   }
 
-  get enabled(): boolean { return this.permission === 'granted' && this.chat.preferences.values.notify }
+  get enabled(): boolean {
+    return this.permission === 'granted' && this.chat.preferences.values.notify
+  }
 
   /** Turning them on asks for the permission, so it must follow a click. */
   async setEnabled(notify: boolean): Promise<void> {
@@ -50,7 +58,8 @@ export class Notifications {
   #runNotifier(): (() => void) | undefined {
     if (!this.#worker || this.permission !== 'granted') return undefined
     const notifier = new Notifier(this.chat.client, this.#worker, {
-      describe: (message, conversation) => (this.enabled ? this.#describe(message, conversation) : undefined),
+      describe: (message, conversation) =>
+        this.enabled ? this.#describe(message, conversation) : undefined,
       onError: (error) => {
         this.permission = currentPermission()
         if (this.permission === 'granted') console.error('synod: cannot show a notification', error)
@@ -64,8 +73,11 @@ export class Notifications {
   #describe(message: Message, conversation: Conversation) {
     const text = messageSummary(message, this.chat).slice(0, BODY_LENGTH_MAX)
     const isNamed = conversation.kind === 'group' && !message.system
-    const body = !this.chat.preferences.values.notifyWithText ? t('notifications.count', { count: Math.max(1, conversation.unread) })
-      : isNamed ? t('log.announcement', { sender: this.chat.nameOf(message.sender), text }) : text
+    const body = !this.chat.preferences.values.notifyWithText
+      ? t('notifications.count', { count: Math.max(1, conversation.unread) })
+      : isNamed
+        ? t('log.announcement', { sender: this.chat.nameOf(message.sender), text })
+        : text
     return { title: this.chat.titleOf(conversation), body, icon: '/icon.svg' }
   }
 
@@ -77,22 +89,37 @@ export class Notifications {
     $effect(() => {
       if (isWanted && !this.chat.online) return undefined
       let isCurrent = true
-      const finish = (push: typeof this.push) => { if (isCurrent) this.push = push }
+      const finish = (push: typeof this.push) => {
+        if (isCurrent) this.push = push
+      }
       if (isWanted) {
         finish('starting')
-        client.enablePush(worker).then(() => finish('on'), () => finish('failed'))
+        client.enablePush(worker).then(
+          () => finish('on'),
+          () => finish('failed'),
+        )
       } else {
         finish('off')
         // If the request fails, the cluster removes the registration when the push service refuses it.
-        worker.pushManager?.getSubscription().then(async (subscription) => {
-          if (isCurrent && subscription) await client.disablePush(worker)
-        }).catch((error: unknown) => { if (!(error instanceof SynodError || error instanceof DOMException)) console.error('synod:', error) })
+        worker.pushManager
+          ?.getSubscription()
+          .then(async (subscription) => {
+            if (isCurrent && subscription) await client.disablePush(worker)
+          })
+          .catch((error: unknown) => {
+            if (!(error instanceof SynodError || error instanceof DOMException))
+              console.error('synod:', error)
+          })
       }
-      return () => { isCurrent = false }
+      return () => {
+        isCurrent = false
+      }
     })
   }
 }
 
 function currentPermission(): NotificationPermission | 'unsupported' {
-  return 'Notification' in globalThis && 'serviceWorker' in navigator ? Notification.permission : 'unsupported'
+  return 'Notification' in globalThis && 'serviceWorker' in navigator
+    ? Notification.permission
+    : 'unsupported'
 }

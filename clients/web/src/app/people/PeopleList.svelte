@@ -22,10 +22,18 @@
     choose: (user: string) => void
   }
   const { id, label, users, active, choose }: Props = $props()
-  $effect(() => { document.getElementById(`${id}-${active}`)?.scrollIntoView({ block: 'nearest' }) })
+  $effect(() => {
+    document.getElementById(`${id}-${active}`)?.scrollIntoView({ block: 'nearest' })
+  })
 </script>
 
-<ul {id} role="listbox" aria-label={label} tabindex="-1" onmousedown={(event) => event.preventDefault()}>
+<ul
+  {id}
+  role="listbox"
+  aria-label={label}
+  tabindex="-1"
+  onmousedown={(event) => event.preventDefault()}
+>
   {#each users as user, at (user)}
     <!-- svelte-ignore a11y_click_events_have_key_events (the text field handles the keys) -->
     <li id="{id}-{at}" role="option" aria-selected={at === active} onclick={() => choose(user)}>
@@ -35,9 +43,28 @@
 </ul>
 
 <style>
-  ul { max-height: 14.5rem; overflow-y: auto; }
-  li { display: flex; align-items: center; gap: 0.6rem; min-height: 2.75rem; padding: 0.3rem 0.6rem; border-radius: 0.6rem; cursor: pointer; }
-  li > :global(.user) { flex: 1; }
-  li:hover { background: var(--paper); }
-  li[aria-selected='true'] { background: var(--raised); outline: 1px solid var(--accent); outline-offset: -1px; }
+  ul {
+    max-height: 14.5rem;
+    overflow-y: auto;
+  }
+  li {
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+    min-height: 2.75rem;
+    padding: 0.3rem 0.6rem;
+    border-radius: 0.6rem;
+    cursor: pointer;
+  }
+  li > :global(.user) {
+    flex: 1;
+  }
+  li:hover {
+    background: var(--paper);
+  }
+  li[aria-selected='true'] {
+    background: var(--raised);
+    outline: 1px solid var(--accent);
+    outline-offset: -1px;
+  }
 </style>

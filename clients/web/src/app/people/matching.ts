@@ -3,19 +3,26 @@
 import { containsText, startsWithText } from '../sidebar/search'
 
 /** Scripts that join words, so that one may start at any character. */
-const UNSPACED = /[\p{sc=Han}\p{sc=Hiragana}\p{sc=Katakana}\p{sc=Hangul}\p{sc=Thai}\p{sc=Lao}\p{sc=Khmer}\p{sc=Myanmar}]/u
+const UNSPACED =
+  /[\p{sc=Han}\p{sc=Hiragana}\p{sc=Katakana}\p{sc=Hangul}\p{sc=Thai}\p{sc=Lao}\p{sc=Khmer}\p{sc=Myanmar}]/u
 const WORD_START = new RegExp(`^.|(?<=[^\\p{L}\\p{N}\\p{M}]|${UNSPACED.source})\\S`, 'gu')
 
 function startsWord(name: string, prefix: string): boolean {
   if (UNSPACED.test(prefix)) return containsText(name.replace(/\s/g, ''), prefix)
-  return [...name.matchAll(WORD_START)].some(({ index }) => startsWithText(name.slice(index), prefix))
+  return [...name.matchAll(WORD_START)].some(({ index }) =>
+    startsWithText(name.slice(index), prefix),
+  )
 }
 
 /**
  * Returns the users whose id starts with `query`, or in whose name every word of `query` starts a word.
  * Case and accents are ignored. Matches of the id come first, since anyone can take any name.
  */
-export function matchPeople(users: string[], query: string, nameOf: (user: string) => string): string[] {
+export function matchPeople(
+  users: string[],
+  query: string,
+  nameOf: (user: string) => string,
+): string[] {
   const prefixes = query.split(/\s+/)
   const rank = (user: string) => {
     if (user === query) return 0
@@ -23,5 +30,9 @@ export function matchPeople(users: string[], query: string, nameOf: (user: strin
     const name = nameOf(user)
     return prefixes.every((prefix) => startsWord(name, prefix)) ? 2 : -1
   }
-  return users.map((user) => ({ user, rank: rank(user) })).filter(({ rank }) => rank >= 0).sort((a, b) => a.rank - b.rank).map(({ user }) => user)
+  return users
+    .map((user) => ({ user, rank: rank(user) }))
+    .filter(({ rank }) => rank >= 0)
+    .sort((a, b) => a.rank - b.rank)
+    .map(({ user }) => user)
 }

@@ -33,14 +33,19 @@ export class People {
     if (!read) {
       const { subscribe, getSnapshot } = this.#client.profiles.observe(userId)
       const track = createSubscriber(subscribe)
-      read = () => { track(); return getSnapshot() }
+      read = () => {
+        track()
+        return getSnapshot()
+      }
       this.#readers.set(userId, read)
     }
     return read()
   }
 
   /** Returns the display name, or the id if there is none or it is not known yet. */
-  nameOf(userId: string): string { return this.profile(userId)?.displayName || userId }
+  nameOf(userId: string): string {
+    return this.profile(userId)?.displayName || userId
+  }
 
   /** Returns the name and the id as one text, for a sentence in which it matters who is meant. */
   labelOf(userId: string): string {
@@ -49,7 +54,9 @@ export class People {
   }
 
   /** Returns the URL of the image that `loadAvatar` has loaded. */
-  avatarUrl(userId: string): string | undefined { return this.#avatarUrls.get(userId) }
+  avatarUrl(userId: string): string | undefined {
+    return this.#avatarUrls.get(userId)
+  }
 
   /** Loads the current version of a user's avatar. Call it in an effect. */
   loadAvatar(userId: string): void {
@@ -58,10 +65,18 @@ export class People {
     if (this.#avatarVersions.get(userId) === avatar) return
     this.#avatarVersions.set(userId, avatar)
     const isCurrent = () => this.#avatarVersions.get(userId) === avatar
-    this.#client.profiles.avatar({ userId, avatar }).then((image) => image && toSafeUrl(image)).then(
-      (url) => { if (isCurrent()) this.#setAvatarUrl(userId, url); else if (url) URL.revokeObjectURL(url) },
-      () => { if (isCurrent()) this.#avatarVersions.set(userId, '') }, // No version is empty, so the next call loads it again.
-    )
+    this.#client.profiles
+      .avatar({ userId, avatar })
+      .then((image) => image && toSafeUrl(image))
+      .then(
+        (url) => {
+          if (isCurrent()) this.#setAvatarUrl(userId, url)
+          else if (url) URL.revokeObjectURL(url)
+        },
+        () => {
+          if (isCurrent()) this.#avatarVersions.set(userId, '')
+        }, // No version is empty, so the next call loads it again.
+      )
   }
 
   #setAvatarUrl(userId: string, url: string | undefined): void {
@@ -75,7 +90,9 @@ export class People {
 /** Returns an object URL, unless the image is damaged or too large. Loading reads its size without decoding it. */
 async function toSafeUrl(blob: Blob): Promise<string | undefined> {
   const image = new Image()
-  await new Promise((resolve) => Object.assign(image, { onload: resolve, onerror: resolve, src: URL.createObjectURL(blob) }))
+  await new Promise((resolve) =>
+    Object.assign(image, { onload: resolve, onerror: resolve, src: URL.createObjectURL(blob) }),
+  )
   const side = Math.max(image.naturalWidth, image.naturalHeight)
   if (side > 0 && side <= AVATAR_SIDE_PX_MAX) return image.src
   URL.revokeObjectURL(image.src)

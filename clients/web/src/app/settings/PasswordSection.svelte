@@ -16,9 +16,12 @@
   async function submit(event: SubmitEvent) {
     event.preventDefault()
     busy = true
-    problem = wanted !== repeated
-      ? t('password.mismatch')
-      : await chat.attempt(() => chat.client.changePassword(current, wanted), { wrong_credentials: t('password.wrong') })
+    problem =
+      wanted !== repeated
+        ? t('password.mismatch')
+        : await chat.attempt(() => chat.client.changePassword(current, wanted), {
+            wrong_credentials: t('password.wrong'),
+          })
     isChanged = !problem
     if (isChanged) current = wanted = repeated = ''
     busy = false
@@ -29,18 +32,46 @@
   <form onsubmit={submit}>
     <!-- Tells a password manager which entry to update. -->
     <input hidden readonly autocomplete="username" value={chat.me} />
-    <label class="field">{t('password.current')}<input type="password" bind:value={current} autocomplete="current-password" required /></label>
-    <label class="field">{t('password.new')}
-      <input type="password" bind:value={wanted} autocomplete="new-password" minlength={PASSWORD_LENGTH_MIN} required />
+    <label class="field">
+      {t('password.current')}<input
+        type="password"
+        bind:value={current}
+        autocomplete="current-password"
+        required
+      />
     </label>
-    <label class="field">{t('password.repeat')}<input type="password" bind:value={repeated} autocomplete="new-password" required /></label>
+    <label class="field">
+      {t('password.new')}
+      <input
+        type="password"
+        bind:value={wanted}
+        autocomplete="new-password"
+        minlength={PASSWORD_LENGTH_MIN}
+        required
+      />
+    </label>
+    <label class="field">
+      {t('password.repeat')}<input
+        type="password"
+        bind:value={repeated}
+        autocomplete="new-password"
+        required
+      />
+    </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-    <p class="small" class:soft={!isChanged} role="status">{isChanged ? t('password.changed') : t('password.about')}</p>
+    <p class="small" class:soft={!isChanged} role="status">
+      {isChanged ? t('password.changed') : t('password.about')}
+    </p>
     <button class="main" disabled={busy}>{t('password.action')}</button>
   </form>
 </Section>
 
 <style>
-  form { display: grid; gap: 0.7rem; }
-  button { justify-self: start; }
+  form {
+    display: grid;
+    gap: 0.7rem;
+  }
+  button {
+    justify-self: start;
+  }
 </style>

@@ -12,7 +12,11 @@
   /** Changes are sent one after the other, so that the last click wins. */
   let saving = Promise.resolve()
 
-  async function load() { problem = await chat.attempt(async () => { settings = await chat.client.getSettings() }) }
+  async function load() {
+    problem = await chat.attempt(async () => {
+      settings = await chat.client.getSettings()
+    })
+  }
   function save(name: keyof Settings, value: boolean) {
     settings![name] = value
     saving = saving.then(async () => {
@@ -26,7 +30,12 @@
 {#each NAMES as name (name)}
   <div>
     <label class="choice">
-      <input type="checkbox" bind:checked={() => settings?.[name] ?? false, (value) => save(name, value)} disabled={!settings} aria-describedby="{id}-{name}" />
+      <input
+        type="checkbox"
+        bind:checked={() => settings?.[name] ?? false, (value) => save(name, value)}
+        disabled={!settings}
+        aria-describedby="{id}-{name}"
+      />
       {t(`privacy.${name}`)}
     </label>
     <p id="{id}-{name}" class="small soft">{t(`privacy.about.${name}`)}</p>
@@ -35,5 +44,7 @@
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 
 <style>
-  div p { margin-inline-start: 1.7rem; }
+  div p {
+    margin-inline-start: 1.7rem;
+  }
 </style>

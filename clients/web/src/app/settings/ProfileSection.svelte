@@ -47,31 +47,77 @@
     <input type="file" accept="image/*" hidden bind:this={picker} onchange={openPicture} />
     <div>
       <button onclick={() => picker.click()}>{t('profile.choosePicture')}</button>
-      {#if profile?.avatar}<button class="bad" onclick={() => { isRemoving = true }}>{t('profile.removePicture')}</button>{/if}
+      {#if profile?.avatar}<button
+          class="bad"
+          onclick={() => {
+            isRemoving = true
+          }}
+        >
+          {t('profile.removePicture')}
+        </button>{/if}
     </div>
   </div>
   <form onsubmit={saveName}>
-    <label>{t('profile.displayName')}
-      <input bind:value={() => typedName ?? storedName, (name) => { typedName = name; isSaved = false }}
-        maxlength={NAME_LENGTH_MAX} dir="auto" autocomplete="name" placeholder={chat.me} />
+    <label>
+      {t('profile.displayName')}
+      <input
+        bind:value={
+          () => typedName ?? storedName,
+          (name) => {
+            typedName = name
+            isSaved = false
+          }
+        }
+        maxlength={NAME_LENGTH_MAX}
+        dir="auto"
+        autocomplete="name"
+        placeholder={chat.me}
+      />
     </label>
     <button disabled={(typedName ?? storedName) === storedName}>{t('profile.save')}</button>
   </form>
-  <p class="small soft"><span role="status">{isSaved ? t('profile.saved') : ''}</span> {t('profile.visibility', { userId: chat.me })}</p>
+  <p class="small soft">
+    <span role="status">{isSaved ? t('profile.saved') : ''}</span>
+    {t('profile.visibility', { userId: chat.me })}
+  </p>
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 </Section>
 {#if picture}<AvatarCropper {chat} {picture} close={closePicture} />{/if}
 {#if isRemoving}
-  <Confirm title={t('profile.removePicture')} action={t('profile.remove')} close={() => { isRemoving = false }}
-    confirm={() => chat.attempt(() => chat.client.profiles.setAvatar(null))}>
+  <Confirm
+    title={t('profile.removePicture')}
+    action={t('profile.remove')}
+    close={() => {
+      isRemoving = false
+    }}
+    confirm={() => chat.attempt(() => chat.client.profiles.setAvatar(null))}
+  >
     <p>{t('profile.removeConsequence')}</p>
   </Confirm>
 {/if}
 
 <style>
-  .picture { display: flex; align-items: center; gap: 0.6rem; }
-  form { display: flex; align-items: end; gap: 0.5rem; }
-  label { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.3rem; flex: 1; }
-  p { overflow-wrap: anywhere; }
-  [role='status'] { color: var(--good); font-weight: 600; }
+  .picture {
+    display: flex;
+    align-items: center;
+    gap: 0.6rem;
+  }
+  form {
+    display: flex;
+    align-items: end;
+    gap: 0.5rem;
+  }
+  label {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 0.3rem;
+    flex: 1;
+  }
+  p {
+    overflow-wrap: anywhere;
+  }
+  [role='status'] {
+    color: var(--good);
+    font-weight: 600;
+  }
 </style>

@@ -21,19 +21,35 @@
 <PagedSheet title={t('settings.title')} backLabel={t('settings.back')} {close}>
   <ProfileSection {chat} />
 
-  <SheetPage title={t('notifications.title')} icon="bell" value={chat.notifications.enabled ? t('notifications.on') : t('notifications.off')}>
+  <SheetPage
+    title={t('notifications.title')}
+    icon="bell"
+    value={chat.notifications.enabled ? t('notifications.on') : t('notifications.off')}
+  >
     <NotificationsSection {chat} />
   </SheetPage>
 
-  <SheetPage title={t('backup.title')} icon="key" value={t(`backup.state.${chat.backup.status.state}`)}><BackupSection {chat} /></SheetPage>
+  <SheetPage
+    title={t('backup.title')}
+    icon="key"
+    value={t(`backup.state.${chat.backup.status.state}`)}
+  >
+    <BackupSection {chat} />
+  </SheetPage>
 
   <SheetPage title={t('devices.title')} icon="devices"><DevicesSection {chat} /></SheetPage>
 
   <SheetPage title={t('privacy.title')} icon="eye"><PrivacySection {chat} /></SheetPage>
-  <SheetPage title={t('block.title')} icon="blocked" value={chat.blocked.length > 0 ? formatNumber(chat.blocked.length) : ''}>
+  <SheetPage
+    title={t('block.title')}
+    icon="blocked"
+    value={chat.blocked.length > 0 ? formatNumber(chat.blocked.length) : ''}
+  >
     <BlockedList {chat} />
   </SheetPage>
-  <SheetPage title={t('account.title')} icon="account"><PasswordSection {chat} /><DeleteAccountSection {chat} /></SheetPage>
+  <SheetPage title={t('account.title')} icon="account">
+    <PasswordSection {chat} /><DeleteAccountSection {chat} />
+  </SheetPage>
 
   <SignOutSection {chat} />
 </PagedSheet>

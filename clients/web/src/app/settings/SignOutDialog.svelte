@@ -10,7 +10,9 @@
   const { chat, close }: { chat: Chat; close: () => void } = $props()
   const { backup } = $derived(chat)
   let wouldLose = $state<boolean | undefined>()
-  const risk = $derived(backup.isKeyUnsaved ? 'unsaved' : wouldLose ? backup.status.state : undefined)
+  const risk = $derived(
+    backup.isKeyUnsaved ? 'unsaved' : wouldLose ? backup.status.state : undefined,
+  )
   const remedy = $derived(risk === 'none' ? 'create' : risk === 'locked' ? 'unlock' : 'open')
 
   // Checks again after the user has been in the backup's dialog.
@@ -24,19 +26,37 @@
     const timer = setTimeout(finish, CHECK_TIMEOUT_MS, true)
     wouldLose = undefined
     chat.client.keyBackup.wouldLoseHistory().then(finish, () => finish(true))
-    return () => { isCurrent = false }
+    return () => {
+      isCurrent = false
+    }
   })
 </script>
 
-<Confirm title={t('signOut.question')} action={risk ? t('signOut.anyway') : t('signOut.confirm')} disabled={wouldLose === undefined}
-  confirm={() => chat.attempt(() => chat.client.signOut())} {close}>
+<Confirm
+  title={t('signOut.question')}
+  action={risk ? t('signOut.anyway') : t('signOut.confirm')}
+  disabled={wouldLose === undefined}
+  confirm={() => chat.attempt(() => chat.client.signOut())}
+  {close}
+>
   <p>{t('signOut.consequences', { waiting: chat.waiting.length })}</p>
   {#if wouldLose === undefined}
     <p class="soft" role="status">{t('signOut.checking')}</p>
   {:else if risk}
     <div class="warning">
-      <p role="alert"><strong class="problem">{t('signOut.loss')}</strong> {t(`signOut.risk.${risk}`)}</p>
-      <button type="button" class="main" onclick={() => { backup.isDialogOpen = true }}>{t(`backupPrompt.action.${remedy}`)}</button>
+      <p role="alert">
+        <strong class="problem">{t('signOut.loss')}</strong>
+        {t(`signOut.risk.${risk}`)}
+      </p>
+      <button
+        type="button"
+        class="main"
+        onclick={() => {
+          backup.isDialogOpen = true
+        }}
+      >
+        {t(`backupPrompt.action.${remedy}`)}
+      </button>
     </div>
   {:else if backup.status.state === 'active'}
     <p role="status">{t('signOut.backedUp')}</p>
@@ -44,5 +64,12 @@
 </Confirm>
 
 <style>
-  .warning { display: grid; justify-items: start; gap: 0.6rem; padding: 0.8rem 0.9rem; border-radius: var(--round); background: var(--raised); }
+  .warning {
+    display: grid;
+    justify-items: start;
+    gap: 0.6rem;
+    padding: 0.8rem 0.9rem;
+    border-radius: var(--round);
+    background: var(--raised);
+  }
 </style>

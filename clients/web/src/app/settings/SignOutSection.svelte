@@ -7,11 +7,27 @@
 
   const { chat }: { chat: Chat } = $props()
   let isAsking = $state(false)
-  const transport = $derived(chat.connection.transport === 'webtransport' ? 'WebTransport' : 'WebSocket')
+  const transport = $derived(
+    chat.connection.transport === 'webtransport' ? 'WebTransport' : 'WebSocket',
+  )
 </script>
 
 <Section title={t('signOut.title')}>
-  <p class="small soft">{chat.online ? t('signOut.connected', { transport }) : t('signOut.notConnected')}</p>
-  <button class="bad" onclick={() => { isAsking = true }}>{t('signOut.action')}</button>
+  <p class="small soft">
+    {chat.online ? t('signOut.connected', { transport }) : t('signOut.notConnected')}
+  </p>
+  <button
+    class="bad"
+    onclick={() => {
+      isAsking = true
+    }}
+  >
+    {t('signOut.action')}
+  </button>
 </Section>
-{#if isAsking}<SignOutDialog {chat} close={() => { isAsking = false }} />{/if}
+{#if isAsking}<SignOutDialog
+    {chat}
+    close={() => {
+      isAsking = false
+    }}
+  />{/if}

@@ -20,7 +20,12 @@
     event.preventDefault()
     problem = await chat.attempt(async () => {
       if (isGroup) {
-        chat.show(await chat.client.createGroup(title.trim() || people.join(', ').slice(0, NAME_LENGTH_MAX), people.filter((name) => name !== chat.me)))
+        chat.show(
+          await chat.client.createGroup(
+            title.trim() || people.join(', ').slice(0, NAME_LENGTH_MAX),
+            people.filter((name) => name !== chat.me),
+          ),
+        )
       } else {
         chat.show({ kind: 'direct', name: people[0]! })
       }
@@ -29,20 +34,44 @@
   }
 </script>
 
-<Sheet bind:this={sheet} title={t('newConversation.title')} close={() => { if (channel) channel = 'open'; else close() }}>
+<Sheet
+  bind:this={sheet}
+  title={t('newConversation.title')}
+  close={() => {
+    if (channel) channel = 'open'
+    else close()
+  }}
+>
   <form onsubmit={submit}>
     <PeoplePicker {chat} bind:selected={people} label={t('newConversation.participants')} />
-    <label>{t('newConversation.groupName')}
+    <label>
+      {t('newConversation.groupName')}
       <input bind:value={title} maxlength={NAME_LENGTH_MAX} />
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-    <button class="main" disabled={people.length === 0}>{isGroup ? t('newConversation.createGroup') : t('newConversation.start')}</button>
-    <button type="button" onclick={() => { channel = 'wanted'; sheet?.dismiss() }}>{t('newChannel.title')}</button>
+    <button class="main" disabled={people.length === 0}>
+      {isGroup ? t('newConversation.createGroup') : t('newConversation.start')}
+    </button>
+    <button
+      type="button"
+      onclick={() => {
+        channel = 'wanted'
+        sheet?.dismiss()
+      }}
+    >
+      {t('newChannel.title')}
+    </button>
   </form>
 </Sheet>
 {#if channel === 'open'}<NewChannel {chat} {close} />{/if}
 
 <style>
-  form, label { display: grid; gap: 0.3rem; }
-  form { gap: 1rem; }
+  form,
+  label {
+    display: grid;
+    gap: 0.3rem;
+  }
+  form {
+    gap: 1rem;
+  }
 </style>

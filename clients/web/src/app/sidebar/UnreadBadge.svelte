@@ -8,10 +8,28 @@
 </script>
 
 {#if unread.count > 0}
-  <span class="count" class:muted><span aria-hidden="true">{formatUnread(unread)}</span><span class="sr-only">{t('sidebar.unread', { ...unread })}</span></span>
+  <span class="count" class:muted>
+    <span aria-hidden="true">{formatUnread(unread)}</span><span class="sr-only">
+      {t('sidebar.unread', { ...unread })}
+    </span>
+  </span>
 {/if}
 
 <style>
-  .count { position: relative; justify-self: end; min-width: 1.4rem; padding: 0 0.4rem; border-radius: 1rem; background: var(--accent); color: var(--on-accent); font-size: 0.78rem; font-weight: 700; text-align: center; }
-  .muted { background: var(--soft); color: var(--panel); }
+  .count {
+    position: relative;
+    justify-self: end;
+    min-width: 1.4rem;
+    padding: 0 0.4rem;
+    border-radius: 1rem;
+    background: var(--accent);
+    color: var(--on-accent);
+    font-size: 0.78rem;
+    font-weight: 700;
+    text-align: center;
+  }
+  .muted {
+    background: var(--soft);
+    color: var(--panel);
+  }
 </style>

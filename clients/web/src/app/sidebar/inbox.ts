@@ -3,15 +3,26 @@
 import type { Conversation } from '@synod/sdk'
 
 /** If `capped`, there may be more than `count`. */
-export interface UnreadCount { count: number; capped: boolean }
+export interface UnreadCount {
+  count: number
+  capped: boolean
+}
 
 /** Leaves out muted conversations, as `GET /v1/unread` does. */
-export function unreadTotal(conversations: Pick<Conversation, 'unread' | 'unreadCapped' | 'muted'>[]): UnreadCount {
+export function unreadTotal(
+  conversations: Pick<Conversation, 'unread' | 'unreadCapped' | 'muted'>[],
+): UnreadCount {
   const counted = conversations.filter(({ muted }) => !muted)
-  return { count: counted.reduce((sum, { unread }) => sum + unread, 0), capped: counted.some(({ unreadCapped }) => unreadCapped) }
+  return {
+    count: counted.reduce((sum, { unread }) => sum + unread, 0),
+    capped: counted.some(({ unreadCapped }) => unreadCapped),
+  }
 }
 
 /** Keeps the order within the pinned conversations and within the others. */
 export function pinnedFirst(conversations: Conversation[]): Conversation[] {
-  return [...conversations.filter(({ pinned }) => pinned), ...conversations.filter(({ pinned }) => !pinned)]
+  return [
+    ...conversations.filter(({ pinned }) => pinned),
+    ...conversations.filter(({ pinned }) => !pinned),
+  ]
 }

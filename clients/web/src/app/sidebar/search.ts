@@ -5,7 +5,10 @@ const { compare } = new Intl.Collator('en', { sensitivity: 'base' })
 
 /** Removes differences that the collation keeps, such as the dotless i and the hamza on an alef. */
 function fold(text: string): string {
-  return text.normalize('NFKD').replace(/\p{Script=Inherited}/gu, '').toUpperCase()
+  return text
+    .normalize('NFKD')
+    .replace(/\p{Script=Inherited}/gu, '')
+    .toUpperCase()
 }
 
 function hasPrefix(folded: string, prefix: string): boolean {
@@ -14,10 +17,15 @@ function hasPrefix(folded: string, prefix: string): boolean {
 }
 
 /** Whether `text` starts with `query`, ignoring case, accents and Unicode form. */
-export function startsWithText(text: string, query: string): boolean { return hasPrefix(fold(text), fold(query)) }
+export function startsWithText(text: string, query: string): boolean {
+  return hasPrefix(fold(text), fold(query))
+}
 
 /** Whether `text` contains `query`, ignoring case, accents and Unicode form. */
 export function containsText(text: string, query: string): boolean {
   const [folded, prefix] = [fold(text), fold(query)]
-  return folded.includes(prefix) || [...folded].some((_, at, chars) => hasPrefix(chars.slice(at).join(''), prefix))
+  return (
+    folded.includes(prefix) ||
+    [...folded].some((_, at, chars) => hasPrefix(chars.slice(at).join(''), prefix))
+  )
 }

@@ -11,20 +11,50 @@
   const count = $derived(chat.view?.replyCounts[seq] ?? 0)
   const thread = $derived('seq' in message && message.deleted ? undefined : message.thread)
   /** The bubble already quotes a root that the message replies to. */
-  const root = $derived(thread && thread !== message.replyTo ? chat.view?.messages.find((other) => other.seq === thread) : undefined)
+  const root = $derived(
+    thread && thread !== message.replyTo
+      ? chat.view?.messages.find((other) => other.seq === thread)
+      : undefined,
+  )
 </script>
 
 {#if thread}
-  <button class="small" onclick={() => { chat.threadRoot = thread }}>
+  <button
+    class="small"
+    onclick={() => {
+      chat.threadRoot = thread
+    }}
+  >
     <Icon name="thread" size={16} />
-    {#if root}<span>{t('thread.inThreadOf')}</span> <bdi class="cut">{messageSummary(root, chat)}</bdi>{:else}<span>{t('thread.inThread')}</span>{/if}
+    {#if root}<span>{t('thread.inThreadOf')}</span>
+      <bdi class="cut">{messageSummary(root, chat)}</bdi>{:else}<span>
+        {t('thread.inThread')}
+      </span>{/if}
   </button>
 {/if}
 {#if count > 0}
-  <button class="small" onclick={() => { chat.threadRoot = seq }}><Icon name="thread" size={16} /><span>{t('thread.replies', { count })}</span></button>
+  <button
+    class="small"
+    onclick={() => {
+      chat.threadRoot = seq
+    }}
+  >
+    <Icon name="thread" size={16} /><span>{t('thread.replies', { count })}</span>
+  </button>
 {/if}
 
 <style>
-  button { display: flex; align-items: center; gap: 0.35rem; max-width: min(18rem, 100% + 0.8rem); margin-inline: -0.4rem; padding: 0 0.4rem; color: var(--accent); }
-  span { flex: none; font-weight: 600; }
+  button {
+    display: flex;
+    align-items: center;
+    gap: 0.35rem;
+    max-width: min(18rem, 100% + 0.8rem);
+    margin-inline: -0.4rem;
+    padding: 0 0.4rem;
+    color: var(--accent);
+  }
+  span {
+    flex: none;
+    font-weight: 600;
+  }
 </style>

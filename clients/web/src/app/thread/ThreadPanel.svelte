@@ -14,7 +14,8 @@
   import { formatDay } from '../format'
   import { t } from '../i18n'
 
-  const { chat, conversation, root }: { chat: Chat; conversation: Conversation; root: number } = $props()
+  const { chat, conversation, root }: { chat: Chat; conversation: Conversation; root: number } =
+    $props()
   /** The log follows new replies while it is this close to its end. */
   const END_PX = 60
 
@@ -28,12 +29,32 @@
   let log: HTMLElement
   let content: HTMLElement
   let atBottom = true
-  const isBlocked = $derived(conversation.kind === 'direct' && chat.blocked.includes(conversation.peer.name))
-  const canWrite = $derived(!conversation.left && !isBlocked && (conversation.kind !== 'channel' || conversation.canPost))
-  const items = $derived(chat.itemsOf({ ...view, messages: view.root ? [view.root, ...view.replies] : view.replies, changes: [], partials: [], hasNewer: false }))
+  const isBlocked = $derived(
+    conversation.kind === 'direct' && chat.blocked.includes(conversation.peer.name),
+  )
+  const canWrite = $derived(
+    !conversation.left && !isBlocked && (conversation.kind !== 'channel' || conversation.canPost),
+  )
+  const items = $derived(
+    chat.itemsOf({
+      ...view,
+      messages: view.root ? [view.root, ...view.replies] : view.replies,
+      changes: [],
+      partials: [],
+      hasNewer: false,
+    }),
+  )
 
-  function reply(message: Message) { editing = undefined; replying = message; composer?.focus() }
-  function edit(message: Message) { replying = undefined; editing = message; composer?.focus() }
+  function reply(message: Message) {
+    editing = undefined
+    replying = message
+    composer?.focus()
+  }
+  function edit(message: Message) {
+    replying = undefined
+    editing = message
+    composer?.focus()
+  }
   function toEnd() {
     atBottom = true
     log.scrollTop = log.scrollHeight
@@ -46,16 +67,27 @@
   }
   /** Escape first cancels a reply or an edit, and closes a menu or a dialog. */
   function onKeydown({ key, isComposing, target }: KeyboardEvent) {
-    if (key === 'Escape' && !isComposing && !replying && !editing && !panel.querySelector('[aria-expanded=true], [role=listbox], dialog')
-      && panel.contains(target as Node)) void close()
+    if (
+      key === 'Escape' &&
+      !isComposing &&
+      !replying &&
+      !editing &&
+      !panel.querySelector('[aria-expanded=true], [role=listbox], dialog') &&
+      panel.contains(target as Node)
+    )
+      void close()
   }
 
   onMount(() => {
     if (!panel.contains(document.activeElement)) log.focus()
-    const sizes = new ResizeObserver(() => { if (atBottom && log) toEnd() })
+    const sizes = new ResizeObserver(() => {
+      if (atBottom && log) toEnd()
+    })
     sizes.observe(content)
     sizes.observe(log)
-    const unsubscribe = thread.subscribe((next) => { view = next })
+    const unsubscribe = thread.subscribe((next) => {
+      view = next
+    })
     return () => {
       sizes.disconnect()
       unsubscribe()
@@ -71,53 +103,141 @@
       <h1 id={titleId}>{t('thread.title')}</h1>
       <p class="cut small soft"><bdi>{chat.titleOf(conversation)}</bdi></p>
     </div>
-    <button class="icon" onclick={close} aria-label={t('thread.close')}><Icon name="close" /></button>
+    <button class="icon" onclick={close} aria-label={t('thread.close')}>
+      <Icon name="close" />
+    </button>
   </header>
   <!-- svelte-ignore a11y_no_noninteractive_tabindex (what scrolls must be reached by keyboard) -->
-  <div class="log" bind:this={log} tabindex="0" role="log" aria-live="off" aria-label={t('thread.log')}
-    onscroll={() => { atBottom = log.scrollHeight - log.scrollTop - log.clientHeight < END_PX }}>
+  <div
+    class="log"
+    bind:this={log}
+    tabindex="0"
+    role="log"
+    aria-live="off"
+    aria-label={t('thread.log')}
+    onscroll={() => {
+      atBottom = log.scrollHeight - log.scrollTop - log.clientHeight < END_PX
+    }}
+  >
     <div bind:this={content}>
       {#if !view.root && !view.loading}<p class="note">{t('thread.rootGone')}</p>{/if}
       {#each items as item (item.key)}
         <Boundary what="message">
           {#if item.kind === 'day'}<h2 class="note">{formatDay(item.at)}</h2>
-          {:else if item.kind === 'note'}<p class="note" dir="auto"><LongText text={item.text} moreLabel={t('text.more')} /></p>
+          {:else if item.kind === 'note'}<p class="note" dir="auto">
+              <LongText text={item.text} moreLabel={t('text.more')} />
+            </p>
           {:else if item.kind === 'message' || item.kind === 'waiting'}
             <Bubble {chat} {conversation} {item} {reply} {edit} inThread />
-            {#if item.message === view.root}<p class="note count">{t('thread.replies', { count: view.replies.length })}</p>{/if}
+            {#if item.message === view.root}<p class="note count">
+                {t('thread.replies', { count: view.replies.length })}
+              </p>{/if}
           {/if}
         </Boundary>
       {/each}
       {#if view.loading}
         <p class="note">{chat.showOffline ? t('thread.offline') : t('log.loading')}</p>
       {:else if view.hasMore}
-        <p class="note"><button onclick={() => thread.loadMore()}>{t('thread.loadMore')}</button></p>
+        <p class="note">
+          <button onclick={() => thread.loadMore()}>{t('thread.loadMore')}</button>
+        </p>
       {/if}
     </div>
   </div>
   {#if chat.notice}<p class="note problem notice" role="alert">{chat.notice}</p>{/if}
   {#if canWrite}
-    <Composer bind:this={composer} {chat} {conversation} thread={root} bind:replying bind:editing sent={toEnd} />
+    <Composer
+      bind:this={composer}
+      {chat}
+      {conversation}
+      thread={root}
+      bind:replying
+      bind:editing
+      sent={toEnd}
+    />
   {/if}
 </section>
 
 <style>
-  .thread { position: relative; grid-area: 1 / 2; display: flex; flex-direction: column; width: clamp(21rem, 30vw, 30rem); min-height: 0; border-inline-start: 1px solid var(--line); background: var(--paper); }
-  header { display: flex; align-items: center; gap: 0.8rem; min-height: 4.1rem; padding: 0.6rem 0.8rem; padding-inline-start: 1.1rem; border-bottom: 1px solid var(--line); background: var(--panel); }
-  header div { flex: 1; min-width: 0; }
-  h1 { font-size: 1.05rem; }
-  .log { position: relative; flex: 1; overflow-y: auto; padding: 0 0.8rem 1rem; }
-  .log:focus-visible { outline-offset: -3px; }
-  .thread > :global(form) { padding-inline: 0.6rem; }
-  .note { margin: 1rem auto 0.6rem; font-size: 0.82rem; font-weight: 500; color: var(--soft); text-align: center; overflow-wrap: anywhere; }
-  .note button { color: var(--accent); font-weight: 600; }
-  .count { display: flex; align-items: center; gap: 0.8rem; }
-  .count::before, .count::after { content: ''; flex: 1; border-top: 1px solid var(--line); }
-  .notice { display: none; }
+  .thread {
+    position: relative;
+    grid-area: 1 / 2;
+    display: flex;
+    flex-direction: column;
+    width: clamp(21rem, 30vw, 30rem);
+    min-height: 0;
+    border-inline-start: 1px solid var(--line);
+    background: var(--paper);
+  }
+  header {
+    display: flex;
+    align-items: center;
+    gap: 0.8rem;
+    min-height: 4.1rem;
+    padding: 0.6rem 0.8rem;
+    padding-inline-start: 1.1rem;
+    border-bottom: 1px solid var(--line);
+    background: var(--panel);
+  }
+  header div {
+    flex: 1;
+    min-width: 0;
+  }
+  h1 {
+    font-size: 1.05rem;
+  }
+  .log {
+    position: relative;
+    flex: 1;
+    overflow-y: auto;
+    padding: 0 0.8rem 1rem;
+  }
+  .log:focus-visible {
+    outline-offset: -3px;
+  }
+  .thread > :global(form) {
+    padding-inline: 0.6rem;
+  }
+  .note {
+    margin: 1rem auto 0.6rem;
+    font-size: 0.82rem;
+    font-weight: 500;
+    color: var(--soft);
+    text-align: center;
+    overflow-wrap: anywhere;
+  }
+  .note button {
+    color: var(--accent);
+    font-weight: 600;
+  }
+  .count {
+    display: flex;
+    align-items: center;
+    gap: 0.8rem;
+  }
+  .count::before,
+  .count::after {
+    content: '';
+    flex: 1;
+    border-top: 1px solid var(--line);
+  }
+  .notice {
+    display: none;
+  }
   @media (max-width: 66rem) {
-    .thread { grid-area: 1 / 1; width: auto; min-width: 0; border: 0; }
+    .thread {
+      grid-area: 1 / 1;
+      width: auto;
+      min-width: 0;
+      border: 0;
+    }
     /* Unlike `display: none`, this keeps the conversation's scroll position. */
-    :global(section:has(~ .thread)) { grid-area: 1 / 1; visibility: hidden; }
-    .notice { display: block; }
+    :global(section:has(~ .thread)) {
+      grid-area: 1 / 1;
+      visibility: hidden;
+    }
+    .notice {
+      display: block;
+    }
   }
 </style>

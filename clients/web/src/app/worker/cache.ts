@@ -12,7 +12,11 @@ export async function cacheShell(response: Response): Promise<void> {
   const cachedPaths = new Set((await cache.keys()).map((request) => new URL(request.url).pathname))
   await cache.addAll(names.filter((name) => !cachedPaths.has(name)))
   await cache.put('/', response)
-  await Promise.all([...cachedPaths].filter((name) => name !== '/' && !names.includes(name)).map((name) => cache.delete(name)))
+  await Promise.all(
+    [...cachedPaths]
+      .filter((name) => name !== '/' && !names.includes(name))
+      .map((name) => cache.delete(name)),
+  )
 }
 
 async function page(): Promise<Response> {
@@ -23,7 +27,9 @@ async function page(): Promise<Response> {
     return response
   })
   if (!cached) return fresh
-  const timeout = new Promise<Response>((resolve) => setTimeout(() => resolve(cached), NETWORK_TIMEOUT_MS))
+  const timeout = new Promise<Response>((resolve) =>
+    setTimeout(() => resolve(cached), NETWORK_TIMEOUT_MS),
+  )
   return Promise.race([fresh.catch(() => cached), timeout])
 }
 
@@ -32,6 +38,9 @@ export function respondTo(request: Request): Promise<Response> | undefined {
   const { origin, pathname } = new URL(request.url)
   if (request.method !== 'GET' || origin !== location.origin) return undefined
   if (request.mode === 'navigate' && pathname === '/') return page()
-  const isStatic = pathname.startsWith('/assets/') || pathname === '/icon.svg' || pathname === '/manifest.webmanifest'
+  const isStatic =
+    pathname.startsWith('/assets/') ||
+    pathname === '/icon.svg' ||
+    pathname === '/manifest.webmanifest'
   return isStatic ? caches.match(request).then((cached) => cached ?? fetch(request)) : undefined
 }

@@ -13,13 +13,22 @@ interface WorkerEvents {
   push: { data: { json(): unknown } | null }
   notificationclick: { notification: Notification }
 }
-interface Tab { url: string; focus(): Promise<unknown>; postMessage(message: unknown): void }
+interface Tab {
+  url: string
+  focus(): Promise<unknown>
+  postMessage(message: unknown): void
+}
 declare const self: {
   registration: ServiceWorkerRegistration
-  clients: { claim(): Promise<void>; matchAll(options: object): Promise<Tab[]>; openWindow(url: string): Promise<unknown> }
+  clients: {
+    claim(): Promise<void>
+    matchAll(options: object): Promise<Tab[]>
+    openWindow(url: string): Promise<unknown>
+  }
   skipWaiting(): Promise<void>
   addEventListener<Type extends keyof WorkerEvents>(
-    type: Type, listener: (event: WorkerEvents[Type] & { waitUntil(work: Promise<unknown>): void }) => void,
+    type: Type,
+    listener: (event: WorkerEvents[Type] & { waitUntil(work: Promise<unknown>): void }) => void,
   ): void
 }
 
@@ -28,17 +37,29 @@ async function onPush(data: WorkerEvents['push']['data']): Promise<void> {
   if (!push) return
   const title = (await findConversation(push.conversationId))?.title ?? t('app.title')
   const body = t('notifications.count', { count: Math.max(1, push.unread) })
-  await showNotification(self.registration, { ...push, source: 'push' }, { title, body, icon: '/icon.svg' })
+  await showNotification(
+    self.registration,
+    { ...push, source: 'push' },
+    { title, body, icon: '/icon.svg' },
+  )
 }
 
 /** Uses the most recently focused tab, or a new one. notifications/notifications.svelte.ts does the rest. */
 async function openConversation(id: string): Promise<void> {
-  const tab = (await self.clients.matchAll({ type: 'window', includeUncontrolled: true })).find(({ url }) => new URL(url).pathname === '/')
+  const tab = (await self.clients.matchAll({ type: 'window', includeUncontrolled: true })).find(
+    ({ url }) => new URL(url).pathname === '/',
+  )
   tab?.postMessage({ openConversation: id })
   await (tab?.focus() ?? self.clients.openWindow(`/#conversation=${id}`))
 }
 
-self.addEventListener('install', (event) => event.waitUntil(fetch('/', { cache: 'no-cache' }).then(cacheShell).then(() => self.skipWaiting())))
+self.addEventListener('install', (event) =>
+  event.waitUntil(
+    fetch('/', { cache: 'no-cache' })
+      .then(cacheShell)
+      .then(() => self.skipWaiting()),
+  ),
+)
 self.addEventListener('activate', (event) => event.waitUntil(self.clients.claim()))
 self.addEventListener('fetch', (event) => {
   const response = respondTo(event.request)

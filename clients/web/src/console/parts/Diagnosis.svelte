@@ -8,7 +8,10 @@
   import Polled from './Polled.svelte'
 
   const { api, group, close }: { api: Api; group: number; close: () => void } = $props()
-  const poll = new Poll(() => api.call('get', '/v1/cluster/shards/{group}/explanation', { path: { group } }), 2_000)
+  const poll = new Poll(
+    () => api.call('get', '/v1/cluster/shards/{group}/explanation', { path: { group } }),
+    2_000,
+  )
 </script>
 
 <Sheet title={groupName(group)} {close}>
@@ -16,7 +19,9 @@
     <Polled {poll}>
       {#snippet children({ health, verdict, evidence, next, answeredBy })}
         <p><Badge tone={health}>{t(`health.${health}`)}</Badge> <code>{verdict}</code></p>
-        <ul>{#each evidence as sentence}<li>{sentence}</li>{/each}</ul>
+        <ul>
+          {#each evidence as sentence}<li>{sentence}</li>{/each}
+        </ul>
         {#if next}<p><strong>{t('shards.next')}</strong> {next}</p>{/if}
         <p class="soft small">{t('shards.diagnosedBy', { node: answeredBy })}</p>
       {/snippet}
@@ -25,6 +30,13 @@
 </Sheet>
 
 <style>
-  div { display: grid; gap: 0.7rem; overflow-wrap: anywhere; }
-  ul { padding-inline-start: 1.2rem; list-style: disc; }
+  div {
+    display: grid;
+    gap: 0.7rem;
+    overflow-wrap: anywhere;
+  }
+  ul {
+    padding-inline-start: 1.2rem;
+    list-style: disc;
+  }
 </style>

@@ -14,5 +14,7 @@
 {:else if !node.alive}
   <Badge tone="down">{t('nodeState.unreachable')}</Badge>
 {:else}
-  <Badge tone={isReady ? 'good' : 'degraded'}>{t(isReady ? 'nodeState.ready' : 'nodes.notReady')}</Badge>
+  <Badge tone={isReady ? 'good' : 'degraded'}>
+    {t(isReady ? 'nodeState.ready' : 'nodes.notReady')}
+  </Badge>
 {/if}

@@ -7,7 +7,11 @@
 
 {#if cursors.length > 0 || next !== null}
   <div class="actions">
-    <button disabled={cursors.length === 0} onclick={() => (cursors = cursors.slice(0, -1))}>{t('table.previous')}</button>
-    <button disabled={next === null} onclick={() => (cursors = [...cursors, next!])}>{t('table.next')}</button>
+    <button disabled={cursors.length === 0} onclick={() => (cursors = cursors.slice(0, -1))}>
+      {t('table.previous')}
+    </button>
+    <button disabled={next === null} onclick={() => (cursors = [...cursors, next!])}>
+      {t('table.next')}
+    </button>
   </div>
 {/if}

@@ -27,12 +27,18 @@
 {:else}
   {#if poll.error || ageMs > poll.intervalMs + LATE_MS}
     <p class="stale foreign">
-      <strong>{t('poll.stale', { age: formatDuration(Math.round(ageMs / 1000)) })}</strong> <span role="alert">{poll.error}</span>
+      <strong>{t('poll.stale', { age: formatDuration(Math.round(ageMs / 1000)) })}</strong>
+      <span role="alert">{poll.error}</span>
     </p>
   {/if}
   {@render children(poll.value)}
 {/if}
 
 <style>
-  .stale { padding: 0.6rem 1rem; border: 1px solid var(--warning); border-radius: 0.6rem; background: color-mix(in srgb, var(--warning) 10%, var(--panel)); }
+  .stale {
+    padding: 0.6rem 1rem;
+    border: 1px solid var(--warning);
+    border-radius: 0.6rem;
+    background: color-mix(in srgb, var(--warning) 10%, var(--panel));
+  }
 </style>

@@ -4,7 +4,11 @@
 
   const TYPING_PAUSE_MS = 250
 
-  const { label, prefix, search }: { label: string; prefix: string; search: (prefix: string) => void } = $props()
+  const {
+    label,
+    prefix,
+    search,
+  }: { label: string; prefix: string; search: (prefix: string) => void } = $props()
   let typed = $state(untrack(() => prefix))
 
   $effect(() => {
@@ -16,5 +20,12 @@
 </script>
 
 <div class="toolbar">
-  <input type="search" bind:value={typed} aria-label={label} placeholder={label} autocapitalize="none" maxlength="255" />
+  <input
+    type="search"
+    bind:value={typed}
+    aria-label={label}
+    placeholder={label}
+    autocapitalize="none"
+    maxlength="255"
+  />
 </div>

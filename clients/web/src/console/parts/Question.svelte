@@ -25,14 +25,32 @@
 
 {#if model.question}
   {@const question = model.question}
-  <Confirm title={t(`ask.${question.action}.title`)} action={t(`ask.${question.action}.action`)} harmless={HARMLESS.includes(question.action)}
-    confirm={() => attempt(() => perform(question))} close={() => (model.question = undefined)}>
+  <Confirm
+    title={t(`ask.${question.action}.title`)}
+    action={t(`ask.${question.action}.action`)}
+    harmless={HARMLESS.includes(question.action)}
+    confirm={() => attempt(() => perform(question))}
+    close={() => (model.question = undefined)}
+  >
     <p class="foreign">{t(`ask.${question.action}.text`, question.values)}</p>
   </Confirm>
 {/if}
-<div role="status">{#if notice}<p class="foreign">{notice}</p>{/if}</div>
+<div role="status">
+  {#if notice}<p class="foreign">{notice}</p>{/if}
+</div>
 
 <style>
-  div { position: fixed; inset: auto 1rem 1rem; display: grid; justify-items: center; pointer-events: none; }
-  div p { padding: 0.6rem 1rem; border-radius: 0.6rem; background: var(--ink); color: var(--paper); }
+  div {
+    position: fixed;
+    inset: auto 1rem 1rem;
+    display: grid;
+    justify-items: center;
+    pointer-events: none;
+  }
+  div p {
+    padding: 0.6rem 1rem;
+    border-radius: 0.6rem;
+    background: var(--ink);
+    color: var(--paper);
+  }
 </style>

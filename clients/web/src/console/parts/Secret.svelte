@@ -19,9 +19,20 @@
 <Sheet {title} {close}>
   <p>{t('secret.once')}</p>
   <code>{secret}</code>
-  <div class="toolbar"><span role="status">{result}</span><button class="main" onclick={copy}>{t('secret.copy')}</button></div>
+  <div class="toolbar">
+    <span role="status">{result}</span><button class="main" onclick={copy}>
+      {t('secret.copy')}
+    </button>
+  </div>
 </Sheet>
 
 <style>
-  code { display: block; margin: 0.8rem 0; padding: 0.7rem; border-radius: 0.6rem; background: var(--raised); user-select: all; }
+  code {
+    display: block;
+    margin: 0.8rem 0;
+    padding: 0.7rem;
+    border-radius: 0.6rem;
+    background: var(--raised);
+    user-select: all;
+  }
 </style>

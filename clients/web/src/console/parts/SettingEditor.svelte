@@ -7,7 +7,12 @@
   import { largestUnit, t, type SIZE_UNITS, type TIME_UNITS } from '../text'
 
   type Unit = keyof typeof SIZE_UNITS | keyof typeof TIME_UNITS
-  interface Props { name: SettingName; current: SettingValue; save: (value: SettingValue) => Promise<unknown>; close: () => void }
+  interface Props {
+    name: SettingName
+    current: SettingValue
+    save: (value: SettingValue) => Promise<unknown>
+    close: () => void
+  }
 
   const { name, current, save, close }: Props = $props()
   const [{ choices, units, erases }, initial] = untrack(() => [SETTINGS[name], current] as const)
@@ -19,27 +24,51 @@
 
   const value = $derived(choices ? choice : (amount ?? 0) * sizes[unit])
   // 0 keeps everything.
-  const isErasing = $derived(erases === true && Number(value) > 0 && (initial === 0 || value < initial))
+  const isErasing = $derived(
+    erases === true && Number(value) > 0 && (initial === 0 || value < initial),
+  )
 </script>
 
-<Confirm title={name} action={t(isErasing ? 'settings.saveAndErase' : 'settings.save')} harmless={!isErasing}
-  disabled={value === initial} confirm={() => attempt(() => save(value))} {close}>
+<Confirm
+  title={name}
+  action={t(isErasing ? 'settings.saveAndErase' : 'settings.save')}
+  harmless={!isErasing}
+  disabled={value === initial}
+  confirm={() => attempt(() => save(value))}
+  {close}
+>
   <p class="soft">{t(`setting.${name}`)}</p>
   {#if choices}
-    <label class="field">{t('settings.value')}
-      <select bind:value={choice}>{#each choices as one}<option value={one}>{formatSetting(name, one)}</option>{/each}</select>
+    <label class="field">
+      {t('settings.value')}
+      <select bind:value={choice}>
+        {#each choices as one}<option value={one}>{formatSetting(name, one)}</option>{/each}
+      </select>
     </label>
   {:else}
     <div>
-      <label class="field">{t('settings.value')}<input type="number" min="0" step="1" required bind:value={amount} /></label>
-      <label class="field">{t('settings.unit')}
-        <select bind:value={unit}>{#each Object.keys(sizes) as Unit[] as one}<option value={one}>{t(`unit.${one}`)}</option>{/each}</select>
+      <label class="field">
+        {t('settings.value')}<input type="number" min="0" step="1" required bind:value={amount} />
+      </label>
+      <label class="field">
+        {t('settings.unit')}
+        <select bind:value={unit}>
+          {#each Object.keys(sizes) as Unit[] as one}<option value={one}>
+              {t(`unit.${one}`)}
+            </option>{/each}
+        </select>
       </label>
     </div>
   {/if}
-  <p class="problem" role="status">{isErasing ? t('settings.erases', { name, age: formatSetting(name, value) }) : ''}</p>
+  <p class="problem" role="status">
+    {isErasing ? t('settings.erases', { name, age: formatSetting(name, value) }) : ''}
+  </p>
 </Confirm>
 
 <style>
-  div { display: grid; grid-template-columns: 1fr 1fr; gap: 0.6rem; }
+  div {
+    display: grid;
+    grid-template-columns: 1fr 1fr;
+    gap: 0.6rem;
+  }
 </style>

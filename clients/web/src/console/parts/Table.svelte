@@ -37,19 +37,73 @@
 {/if}
 
 <style>
-  .empty { padding: 1.4rem; text-align: center; }
-  table { width: 100%; border-collapse: collapse; font-variant-numeric: tabular-nums; }
-  th { color: var(--soft); font-size: 0.82rem; font-weight: 600; text-align: start; }
-  th, tr :global(td) { padding: 0.55rem 0.5rem; }
-  tbody tr { border-top: 1px solid var(--line); }
+  .empty {
+    padding: 1.4rem;
+    text-align: center;
+  }
+  table {
+    width: 100%;
+    border-collapse: collapse;
+    font-variant-numeric: tabular-nums;
+  }
+  th {
+    color: var(--soft);
+    font-size: 0.82rem;
+    font-weight: 600;
+    text-align: start;
+  }
+  th,
+  tr :global(td) {
+    padding: 0.55rem 0.5rem;
+  }
+  tbody tr {
+    border-top: 1px solid var(--line);
+  }
   @media (max-width: 68rem) {
-    thead { position: absolute; width: 1px; height: 1px; overflow: hidden; clip-path: inset(50%); }
-    table, tbody { display: block; }
-    tbody tr { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.25rem; padding: 0.7rem 0; }
-    tbody tr:first-child { padding-top: 0; border: 0; }
-    tbody tr:last-child { padding-bottom: 0; }
-    tr :global(td) { position: relative; display: block; padding: 0; white-space: normal; }
-    tr :global(td[data-label]) { min-height: 1.45em; padding-inline-start: 6.8rem; }
-    tr :global(td[data-label]::before) { content: attr(data-label); position: absolute; inset-inline-start: 0; width: 6.5rem; overflow: hidden; color: var(--soft); font-weight: 400; text-overflow: ellipsis; white-space: nowrap; }
+    thead {
+      position: absolute;
+      width: 1px;
+      height: 1px;
+      overflow: hidden;
+      clip-path: inset(50%);
+    }
+    table,
+    tbody {
+      display: block;
+    }
+    tbody tr {
+      display: grid;
+      grid-template-columns: minmax(0, 1fr);
+      gap: 0.25rem;
+      padding: 0.7rem 0;
+    }
+    tbody tr:first-child {
+      padding-top: 0;
+      border: 0;
+    }
+    tbody tr:last-child {
+      padding-bottom: 0;
+    }
+    tr :global(td) {
+      position: relative;
+      display: block;
+      padding: 0;
+      white-space: normal;
+    }
+    tr :global(td[data-label]) {
+      min-height: 1.45em;
+      padding-inline-start: 6.8rem;
+    }
+    tr :global(td[data-label]::before) {
+      content: attr(data-label);
+      position: absolute;
+      inset-inline-start: 0;
+      width: 6.5rem;
+      overflow: hidden;
+      color: var(--soft);
+      font-weight: 400;
+      text-overflow: ellipsis;
+      white-space: nowrap;
+    }
   }
 </style>

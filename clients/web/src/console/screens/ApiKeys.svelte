@@ -23,22 +23,39 @@
   }
 
   const revoke = (name: string) =>
-    model.ask('revoke', { name }, () => model.api.call('delete', '/v1/cluster/api-keys/{name}', { path: { name } }), poll)
+    model.ask(
+      'revoke',
+      { name },
+      () => model.api.call('delete', '/v1/cluster/api-keys/{name}', { path: { name } }),
+      poll,
+    )
 </script>
 
 <div class="toolbar">
   <p class="soft">{t('keys.about')}</p>
-  <button class="main" onclick={() => (draft = { name: '', scopes: SCOPES })}>{t('keys.new')}</button>
+  <button class="main" onclick={() => (draft = { name: '', scopes: SCOPES })}>
+    {t('keys.new')}
+  </button>
 </div>
 <Polled {poll}>
   {#snippet children({ keys })}
     <div class="card">
-      <Table columns={[t('column.name'), t('keys.scopes'), t('column.created')]} rows={keys} key={({ name }) => name} hasActions empty={t('keys.none')}>
+      <Table
+        columns={[t('column.name'), t('keys.scopes'), t('column.created')]}
+        rows={keys}
+        key={({ name }) => name}
+        hasActions
+        empty={t('keys.none')}
+      >
         {#snippet row({ name, scopes, createdAtMs })}
           <td class="foreign"><strong>{name}</strong></td>
           <td>{formatList(scopes)}</td>
           <td class="nowrap soft">{formatTime(createdAtMs)}</td>
-          <td><div class="actions"><button class="bad" onclick={() => revoke(name)}>{t('ask.revoke.action')}</button></div></td>
+          <td>
+            <div class="actions">
+              <button class="bad" onclick={() => revoke(name)}>{t('ask.revoke.action')}</button>
+            </div>
+          </td>
         {/snippet}
       </Table>
     </div>
@@ -46,9 +63,22 @@
 </Polled>
 
 {#if draft}
-  <Confirm title={t('keys.new')} action={t('console.create')} harmless disabled={draft.scopes.length === 0}
-    confirm={() => attempt(create)} close={() => (draft = undefined)}>
-    <label class="field">{t('column.name')}<input bind:value={draft.name} required maxlength="64" autocapitalize="none" /></label>
+  <Confirm
+    title={t('keys.new')}
+    action={t('console.create')}
+    harmless
+    disabled={draft.scopes.length === 0}
+    confirm={() => attempt(create)}
+    close={() => (draft = undefined)}
+  >
+    <label class="field">
+      {t('column.name')}<input
+        bind:value={draft.name}
+        required
+        maxlength="64"
+        autocapitalize="none"
+      />
+    </label>
     <Choices legend={t('keys.scopes')} names={SCOPES} bind:chosen={draft.scopes} />
   </Confirm>
 {:else if secret}

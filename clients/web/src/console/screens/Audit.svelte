@@ -20,7 +20,10 @@
   let actor = $state('')
   let offsets = $state<number[]>([])
   const offset = $derived(offsets.at(-1) ?? 0)
-  const poll = new Poll(read, INTERVAL_MS, () => ({ sinceMs: Date.now() - 1000 * seconds, actor: actor.trim() }))
+  const poll = new Poll(read, INTERVAL_MS, () => ({
+    sinceMs: Date.now() - 1000 * seconds,
+    actor: actor.trim(),
+  }))
 
   async function read(query: { sinceMs: number; actor: string }) {
     const records: Schemas['AuditLogRecord'][] = []
@@ -36,23 +39,38 @@
 </script>
 
 <div class="toolbar" oninput={() => (offsets = [])}>
-  <input type="search" bind:value={actor} aria-label={t('audit.filter')} placeholder={t('audit.filter')} maxlength="80" />
+  <input
+    type="search"
+    bind:value={actor}
+    aria-label={t('audit.filter')}
+    placeholder={t('audit.filter')}
+    maxlength="80"
+  />
   <select bind:value={seconds} aria-label={t('audit.period')}>
-    {#each PERIODS as period}<option value={period}>{t('audit.last', { period: formatDuration(period) })}</option>{/each}
+    {#each PERIODS as period}<option value={period}>
+        {t('audit.last', { period: formatDuration(period) })}
+      </option>{/each}
   </select>
 </div>
 <Polled {poll}>
   {#snippet children({ records, isComplete })}
     {#if !isComplete}<p class="problem" role="alert">{t('audit.incomplete')}</p>{/if}
     <div class="card">
-      <Table columns={[t('audit.time'), t('audit.actor'), t('audit.action')]} rows={records.slice(offset, offset + PAGE_ROWS)} empty={t('audit.none')}>
+      <Table
+        columns={[t('audit.time'), t('audit.actor'), t('audit.action')]}
+        rows={records.slice(offset, offset + PAGE_ROWS)}
+        empty={t('audit.none')}
+      >
         {#snippet row(record)}
           <td class="nowrap soft">{formatTime(record.atMs)}</td>
           <td class="nowrap foreign">{record.actor}</td>
           <td class="foreign">{record.action}</td>
         {/snippet}
       </Table>
-      <Pager bind:cursors={offsets} next={offset + PAGE_ROWS < records.length ? offset + PAGE_ROWS : null} />
+      <Pager
+        bind:cursors={offsets}
+        next={offset + PAGE_ROWS < records.length ? offset + PAGE_ROWS : null}
+      />
     </div>
   {/snippet}
 </Polled>

@@ -29,7 +29,10 @@
 <Polled poll={model.cluster}>
   {#snippet children({ overview })}
     {#key started}
-      {#each overview.nodes.map(({ node }) => node) as node (node)}<NodeBackups api={model.api} {node} />{/each}
+      {#each overview.nodes.map(({ node }) => node) as node (node)}<NodeBackups
+          api={model.api}
+          {node}
+        />{/each}
     {/key}
   {/snippet}
 </Polled>

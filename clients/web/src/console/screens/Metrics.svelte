@@ -12,6 +12,9 @@
 <p class="soft">{t('metrics.about', { history: formatDuration(HISTORY_MS / 1000) })}</p>
 <Polled poll={model.cluster}>
   <div class="columns">
-    {#each ['sent', 'delivered', 'p50', 'p99', 'connections'] as const as metric}<Plot {model} {metric} />{/each}
+    {#each ['sent', 'delivered', 'p50', 'p99', 'connections'] as const as metric}<Plot
+        {model}
+        {metric}
+      />{/each}
   </div>
 </Polled>

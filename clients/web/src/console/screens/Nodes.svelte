@@ -9,14 +9,27 @@
 
   const { model }: { model: Model } = $props()
   const columns = [
-    t('nodes.node'), t('column.state'), t('nodes.version'), t('nodes.shards'), t('nodes.leads'), t('nodes.connections'), t('nodes.disk'),
+    t('nodes.node'),
+    t('column.state'),
+    t('nodes.version'),
+    t('nodes.shards'),
+    t('nodes.leads'),
+    t('nodes.connections'),
+    t('nodes.disk'),
   ]
 
   const replaceCommand = (node: number) => `synod node replace ${node}`
   const setState = (node: number, body: { state: 'draining' | 'ready'; from?: 'draining' }) =>
     model.api.call('post', '/v1/cluster/nodes/{node}/state', { path: { node }, body })
-  const drain = (node: number) => model.ask('drain', { node }, () => setState(node, { state: 'draining' }), model.cluster)
-  const undrain = (node: number) => model.ask('undrain', { node }, () => setState(node, { state: 'ready', from: 'draining' }), model.cluster)
+  const drain = (node: number) =>
+    model.ask('drain', { node }, () => setState(node, { state: 'draining' }), model.cluster)
+  const undrain = (node: number) =>
+    model.ask(
+      'undrain',
+      { node },
+      () => setState(node, { state: 'ready', from: 'draining' }),
+      model.cluster,
+    )
 </script>
 
 <Polled poll={model.cluster}>
@@ -28,29 +41,53 @@
           <td class="name">
             <strong>{nodeName(node.node)}</strong>
             <p class="soft"><code>{node.client}</code></p>
-            {#if node.zone}<p class="soft small foreign">{t('nodes.zone', { zone: node.zone })}</p>{/if}
+            {#if node.zone}<p class="soft small foreign">
+                {t('nodes.zone', { zone: node.zone })}
+              </p>{/if}
           </td>
           <td>
             <NodeState {view} {node} />
-            {#if node.state === 'ready' && report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
+            {#if node.state === 'ready' && report?.notReady.length}<p class="soft small">
+                {report.notReady[0]}
+              </p>{/if}
             {#if node.silentSeconds}
-              <p class="soft small">{t('nodes.silent', { time: formatDuration(node.silentSeconds) })} <code>{replaceCommand(node.node)}</code></p>
+              <p class="soft small">
+                {t('nodes.silent', { time: formatDuration(node.silentSeconds) })}
+                <code>{replaceCommand(node.node)}</code>
+              </p>
             {/if}
           </td>
           <td>
-            {#if report}{report.version}<p class="soft small">{t('nodes.uptime', { time: formatDuration(report.uptimeSeconds) })}</p>{:else}–{/if}
+            {#if report}{report.version}
+              <p class="soft small">
+                {t('nodes.uptime', { time: formatDuration(report.uptimeSeconds) })}
+              </p>{:else}–{/if}
           </td>
           <td>{formatNumber(node.votes.length)}</td>
           <td>{formatNumber(countLed(view, node.node))}</td>
           <td>{report ? formatNumber(report.connections) : '–'}</td>
           <td class:problem={report?.disk.low || report?.disk.slow}>
-            {#if report}{t(report.disk.low ? 'nodes.diskLow' : report.disk.stalled ? 'nodes.diskStalled' : report.disk.slow ? 'nodes.diskSlow' : 'nodes.diskGood')}{:else}–{/if}
-            {#if report?.disk.freeBytes != null}<p class="soft small">{t('nodes.free', { size: formatSize(report.disk.freeBytes) })}</p>{/if}
+            {#if report}{t(
+                report.disk.low
+                  ? 'nodes.diskLow'
+                  : report.disk.stalled
+                    ? 'nodes.diskStalled'
+                    : report.disk.slow
+                      ? 'nodes.diskSlow'
+                      : 'nodes.diskGood',
+              )}{:else}–{/if}
+            {#if report?.disk.freeBytes != null}<p class="soft small">
+                {t('nodes.free', { size: formatSize(report.disk.freeBytes) })}
+              </p>{/if}
           </td>
           <td>
             <div class="actions">
-              {#if node.state === 'ready'}<button class="bad" onclick={() => drain(node.node)}>{t('ask.drain.action')}</button>{/if}
-              {#if node.state === 'draining'}<button onclick={() => undrain(node.node)}>{t('ask.undrain.action')}</button>{/if}
+              {#if node.state === 'ready'}<button class="bad" onclick={() => drain(node.node)}>
+                  {t('ask.drain.action')}
+                </button>{/if}
+              {#if node.state === 'draining'}<button onclick={() => undrain(node.node)}>
+                  {t('ask.undrain.action')}
+                </button>{/if}
             </div>
           </td>
         {/snippet}
@@ -60,5 +97,7 @@
 </Polled>
 
 <style>
-  .name { min-width: 9rem; }
+  .name {
+    min-width: 9rem;
+  }
 </style>

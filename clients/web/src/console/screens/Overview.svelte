@@ -9,15 +9,23 @@
   import { formatClockTime, formatNumber, formatSize, t } from '../text'
 
   const { model }: { model: Model } = $props()
-  const sum = (values: (number | null | undefined)[]) => values.reduce<number>((total, value) => total + (value ?? 0), 0)
+  const sum = (values: (number | null | undefined)[]) =>
+    values.reduce<number>((total, value) => total + (value ?? 0), 0)
   const traffic = $derived([...(model.points.at(-1)?.byNode.values() ?? [])])
 </script>
 
 {#snippet figure(label: string, value: string, isBad = false)}
-  <div class="card"><dt class="soft small">{label}</dt><dd class:problem={isBad}>{value}</dd></div>
+  <div class="card">
+    <dt class="soft small">{label}</dt>
+    <dd class:problem={isBad}>{value}</dd>
+  </div>
 {/snippet}
 
-{#snippet share(label: string, part: number, all: number)}{@render figure(label, t('overview.share', { part, all }), part < all)}{/snippet}
+{#snippet share(label: string, part: number, all: number)}{@render figure(
+    label,
+    t('overview.share', { part, all }),
+    part < all,
+  )}{/snippet}
 
 <Polled poll={model.cluster}>
   {#snippet children(view)}
@@ -29,7 +37,10 @@
         {#if model.findings.length > 0}
           <ul>
             {#each model.findings as { severity, text }}
-              <li class="foreign"><Badge tone={severity}>{t(`severity.${severity}`)}</Badge> {text}</li>
+              <li class="foreign">
+                <Badge tone={severity}>{t(`severity.${severity}`)}</Badge>
+                {text}
+              </li>
             {/each}
           </ul>
         {:else if model.health === 'good'}
@@ -37,12 +48,29 @@
         {/if}
       </section>
       <dl class="figures">
-        {@render share(t('overview.nodes'), nodes.filter(({ alive }) => alive).length, nodes.length)}
-        {@render share(t('overview.led'), view.shards.filter((shard) => leaderOf(view, shard) !== undefined).length, view.shards.length)}
+        {@render share(
+          t('overview.nodes'),
+          nodes.filter(({ alive }) => alive).length,
+          nodes.length,
+        )}
+        {@render share(
+          t('overview.led'),
+          view.shards.filter((shard) => leaderOf(view, shard) !== undefined).length,
+          view.shards.length,
+        )}
         {@render figure(t('overview.sent'), formatNumber(sum(traffic.map(({ sent }) => sent))))}
-        {@render figure(t('overview.delivered'), formatNumber(sum(traffic.map(({ delivered }) => delivered))))}
-        {@render figure(t('nodes.connections'), formatNumber(sum(traffic.map(({ connections }) => connections))))}
-        {@render figure(t('overview.size'), formatSize(sum(view.shards.map(({ sizeBytes }) => sizeBytes))))}
+        {@render figure(
+          t('overview.delivered'),
+          formatNumber(sum(traffic.map(({ delivered }) => delivered))),
+        )}
+        {@render figure(
+          t('nodes.connections'),
+          formatNumber(sum(traffic.map(({ connections }) => connections))),
+        )}
+        {@render figure(
+          t('overview.size'),
+          formatSize(sum(view.shards.map(({ sizeBytes }) => sizeBytes))),
+        )}
       </dl>
     </div>
     <ShardMap {view} />
@@ -51,7 +79,9 @@
       <h2>{t('overview.changes')}</h2>
       <ul>
         {#each model.changes as change (change)}
-          <li class="change"><span class="soft nowrap">{formatClockTime(change.atMs)}</span>{change.text}</li>
+          <li class="change">
+            <span class="soft nowrap">{formatClockTime(change.atMs)}</span>{change.text}
+          </li>
         {:else}
           <li class="soft">{t('overview.noChanges')}</li>
         {/each}
@@ -61,14 +91,49 @@
 </Polled>
 
 <style>
-  .health { border-inline-start: 0.3rem solid var(--soft); }
-  .good { border-inline-start-color: var(--good); }
-  .degraded { border-inline-start-color: var(--warning); }
-  .down { border-inline-start-color: var(--bad); }
-  ul { display: grid; gap: 0.35rem; }
-  .change { display: flex; align-items: baseline; gap: 0.7rem; }
-  .figures { display: grid; grid-template-columns: repeat(3, 1fr); align-self: start; gap: 0.6rem; margin: 0; }
-  .figures .card { align-content: space-between; gap: 0.1rem; padding: 0.7rem 0.9rem; }
-  dd { margin: 0; font-size: 1.25rem; font-weight: 600; font-variant-numeric: tabular-nums; white-space: nowrap; }
-  @media (max-width: 32rem) { .figures { grid-template-columns: repeat(2, 1fr); } }
+  .health {
+    border-inline-start: 0.3rem solid var(--soft);
+  }
+  .good {
+    border-inline-start-color: var(--good);
+  }
+  .degraded {
+    border-inline-start-color: var(--warning);
+  }
+  .down {
+    border-inline-start-color: var(--bad);
+  }
+  ul {
+    display: grid;
+    gap: 0.35rem;
+  }
+  .change {
+    display: flex;
+    align-items: baseline;
+    gap: 0.7rem;
+  }
+  .figures {
+    display: grid;
+    grid-template-columns: repeat(3, 1fr);
+    align-self: start;
+    gap: 0.6rem;
+    margin: 0;
+  }
+  .figures .card {
+    align-content: space-between;
+    gap: 0.1rem;
+    padding: 0.7rem 0.9rem;
+  }
+  dd {
+    margin: 0;
+    font-size: 1.25rem;
+    font-weight: 600;
+    font-variant-numeric: tabular-nums;
+    white-space: nowrap;
+  }
+  @media (max-width: 32rem) {
+    .figures {
+      grid-template-columns: repeat(2, 1fr);
+    }
+  }
 </style>

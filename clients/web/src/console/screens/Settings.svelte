@@ -22,15 +22,28 @@
   {#snippet children(values)}
     {@const names = (Object.keys(SETTINGS) as SettingName[]).filter((name) => name in values)}
     <div class="card">
-      <Table columns={[t('settings.name'), t('settings.value'), t('settings.meaning')]} rows={names} hasActions>
+      <Table
+        columns={[t('settings.name'), t('settings.value'), t('settings.meaning')]}
+        rows={names}
+        hasActions
+      >
         {#snippet row(name)}
           <td class="nowrap"><code>{name}</code></td>
           <td class="nowrap"><strong>{formatSetting(name, values[name]!)}</strong></td>
           <td class="soft">{t(`setting.${name}`)}</td>
-          <td><div class="actions"><button onclick={() => (edited = name)}>{t('settings.change')}</button></div></td>
+          <td>
+            <div class="actions">
+              <button onclick={() => (edited = name)}>{t('settings.change')}</button>
+            </div>
+          </td>
         {/snippet}
       </Table>
     </div>
-    {#if edited}<SettingEditor name={edited} current={values[edited]!} {save} close={() => (edited = undefined)} />{/if}
+    {#if edited}<SettingEditor
+        name={edited}
+        current={values[edited]!}
+        {save}
+        close={() => (edited = undefined)}
+      />{/if}
   {/snippet}
 </Polled>

@@ -10,7 +10,15 @@
   import { formatList, formatNumber, formatSize, groupName, nodeName, t } from '../text'
 
   const { model }: { model: Model } = $props()
-  const columns = [t('map.group'), t('role.leader'), t('shards.voters'), t('shards.term'), t('shards.lag'), t('shards.size'), t('shards.slots')]
+  const columns = [
+    t('map.group'),
+    t('role.leader'),
+    t('shards.voters'),
+    t('shards.term'),
+    t('shards.lag'),
+    t('shards.size'),
+    t('shards.slots'),
+  ]
   let diagnosed = $state<number>()
 </script>
 
@@ -26,23 +34,41 @@
             {#if leader !== undefined}
               {nodeName(leader)}
             {:else}
-              <Badge tone="down">{t(hasQuorum(view, shard) ? 'shards.noLeader' : 'shards.noQuorum')}</Badge>
+              <Badge tone="down">
+                {t(hasQuorum(view, shard) ? 'shards.noLeader' : 'shards.noQuorum')}
+              </Badge>
             {/if}
           </td>
           <td>
             {formatList(shard.voters)}
-            {#if shard.moving}<Badge tone="notice">{t('shards.moving', { nodes: formatList(shard.moving) })}</Badge>{/if}
-            {#if shard.splitting}<Badge tone="notice">{t('shards.splitting', { group: shard.splitting.to })}</Badge>{/if}
+            {#if shard.moving}<Badge tone="notice">
+                {t('shards.moving', { nodes: formatList(shard.moving) })}
+              </Badge>{/if}
+            {#if shard.splitting}<Badge tone="notice">
+                {t('shards.splitting', { group: shard.splitting.to })}
+              </Badge>{/if}
             {#if shard.frozen}<Badge tone="notice">{t('shards.frozen')}</Badge>{/if}
           </td>
           <td>{formatNumber(shard.term)}</td>
-          <td>{shard.lag?.length ? t('shards.entries', { count: Math.max(...shard.lag.map(({ entries }) => entries)) }) : '–'}</td>
+          <td>
+            {shard.lag?.length
+              ? t('shards.entries', { count: Math.max(...shard.lag.map(({ entries }) => entries)) })
+              : '–'}
+          </td>
           <td>{shard.sizeBytes == null ? '–' : formatSize(shard.sizeBytes)}</td>
           <td>{shard.slots ? `${shard.slots[0]}–${shard.slots[1]! - 1}` : '–'}</td>
-          <td><div class="actions"><button onclick={() => (diagnosed = shard.group)}>{t('shards.diagnose')}</button></div></td>
+          <td>
+            <div class="actions">
+              <button onclick={() => (diagnosed = shard.group)}>{t('shards.diagnose')}</button>
+            </div>
+          </td>
         {/snippet}
       </Table>
     </div>
   {/snippet}
 </Polled>
-{#if diagnosed !== undefined}<Diagnosis api={model.api} group={diagnosed} close={() => (diagnosed = undefined)} />{/if}
+{#if diagnosed !== undefined}<Diagnosis
+    api={model.api}
+    group={diagnosed}
+    close={() => (diagnosed = undefined)}
+  />{/if}

@@ -2,14 +2,25 @@
 // comparable between runs on a busy machine; the elapsed time is not.
 
 import { keyPackageCount, waitForKeyPackages } from '../support/encryption.mjs'
-import { account, browser, cluster, join, newDevice, peer, scenario, sendBulk, until } from '../support/harness.mjs'
+import {
+  account,
+  browser,
+  cluster,
+  join,
+  newDevice,
+  peer,
+  scenario,
+  sendBulk,
+  until,
+} from '../support/harness.mjs'
 
 const MESSAGES = Number(process.env.SYNOD_MESSAGES ?? 3_000)
 /** Fewer, because a device sends encrypted messages one at a time. */
 const ENCRYPTED_MESSAGES = Number(process.env.SYNOD_ENCRYPTED_MESSAGES ?? 500)
 const CATCH_UP_TIMEOUT_MS = 100_000
 
-const texts = (count) => Array.from({ length: count }, (_, at) => `This is message ${at + 1}, which has a usual length.`)
+const texts = (count) =>
+  Array.from({ length: count }, (_, at) => `This is message ${at + 1}, which has a usual length.`)
 
 scenario(`${MESSAGES} plaintext messages`, async () => {
   const [first] = await Promise.all([join('ada'), account('abe')])
@@ -41,32 +52,55 @@ async function closePage(person) {
 async function measure(title, { page, url }, hash, last) {
   const session = await browser.newBrowserCDPSession()
   let before
-  await page.exposeFunction('onConnecting', () => { before = cpuSeconds(session) })
+  await page.exposeFunction('onConnecting', () => {
+    before = cpuSeconds(session)
+  })
   await page.addInitScript(instrument, last)
   await page.goto(url + hash)
-  const counts = await until('the messages are stored', () => page.evaluate(() => globalThis.result), CATCH_UP_TIMEOUT_MS, 100)
+  const counts = await until(
+    'the messages are stored',
+    () => page.evaluate(() => globalThis.result),
+    CATCH_UP_TIMEOUT_MS,
+    100,
+  )
   const [start, end] = [await before, await cpuSeconds(session)]
   const cpu = {}
-  for (const [id, { type, seconds }] of end) cpu[`CPU ms, ${type}`] = (cpu[`CPU ms, ${type}`] ?? 0) + 1_000 * (seconds - (start.get(id)?.seconds ?? 0))
+  for (const [id, { type, seconds }] of end)
+    cpu[`CPU ms, ${type}`] =
+      (cpu[`CPU ms, ${type}`] ?? 0) + 1_000 * (seconds - (start.get(id)?.seconds ?? 0))
   await page.close()
   console.log(title)
-  for (const [name, value] of Object.entries({ ...counts, ...cpu })) console.log(`${String(Math.round(value)).padStart(8)}  ${name}`)
+  for (const [name, value] of Object.entries({ ...counts, ...cpu }))
+    console.log(`${String(Math.round(value)).padStart(8)}  ${name}`)
 }
 
 /** Returns the CPU time so far of each process. Chromium's `browser` process runs IndexedDB. */
 async function cpuSeconds(session) {
   const { processInfo } = await session.send('SystemInfo.getProcessInfo')
-  const nodes = await Promise.all(cluster.ports.map(async (port) => {
-    const metrics = await (await fetch(`http://127.0.0.1:${port + 2}/metrics`)).text()
-    return [`node ${port}`, { type: 'nodes', seconds: Number(/^process_cpu_seconds_total\S* (\S+)/m.exec(metrics)?.[1]) }]
-  }))
-  return new Map([...processInfo.map(({ id, type, cpuTime }) => [id, { type, seconds: cpuTime }]), ...nodes])
+  const nodes = await Promise.all(
+    cluster.ports.map(async (port) => {
+      const metrics = await (await fetch(`http://127.0.0.1:${port + 2}/metrics`)).text()
+      return [
+        `node ${port}`,
+        {
+          type: 'nodes',
+          seconds: Number(/^process_cpu_seconds_total\S* (\S+)/m.exec(metrics)?.[1]),
+        },
+      ]
+    }),
+  )
+  return new Map([
+    ...processInfo.map(({ id, type, cpuTime }) => [id, { type, seconds: cpuTime }]),
+    ...nodes,
+  ])
 }
 
 /** Runs in the page, before the app. It sets `result`. */
 function instrument(last) {
   const counts = {}
-  const count = (name, more = 1) => { counts[name] = (counts[name] ?? 0) + more }
+  const count = (name, more = 1) => {
+    counts[name] = (counts[name] ?? 0) + more
+  }
   const wrap = (owner, method, onCall) => {
     const original = owner[method]
     owner[method] = function (...args) {
@@ -84,14 +118,18 @@ function instrument(last) {
       this.addEventListener('message', ({ data }) => {
         count('frames received')
         // The last large frame shows how long the node took to send the backlog.
-        if (data.byteLength > 2_000) counts['ms until the last large frame'] = performance.now() - startedAt
+        if (data.byteLength > 2_000)
+          counts['ms until the last large frame'] = performance.now() - startedAt
       })
     }
   }
   wrap(WebSocket.prototype, 'send', () => count('frames sent'))
-  wrap(globalThis, 'fetch', ([resource]) => { if (String(resource).includes('/v1/conversations?')) count('list requests') })
+  wrap(globalThis, 'fetch', ([resource]) => {
+    if (String(resource).includes('/v1/conversations?')) count('list requests')
+  })
   wrap(IDBDatabase.prototype, 'transaction', ([, mode]) => count(`IndexedDB transactions, ${mode}`))
-  for (const method of ['get', 'getAll', 'openCursor']) wrap(IDBObjectStore.prototype, method, () => count('IndexedDB reads'))
+  for (const method of ['get', 'getAll', 'openCursor'])
+    wrap(IDBObjectStore.prototype, method, () => count('IndexedDB reads'))
   wrap(IDBCursor.prototype, 'continue', () => count('IndexedDB reads'))
   wrap(IDBObjectStore.prototype, 'put', ([row], table) => {
     count('IndexedDB writes')
@@ -99,11 +137,18 @@ function instrument(last) {
     table.transaction.addEventListener('complete', () => {
       counts['ms until stored'] ??= performance.now() - startedAt
       // Includes the rendering that follows.
-      requestIdleCallback(() => { globalThis.result ??= Object.fromEntries(Object.entries(counts).sort()) })
+      requestIdleCallback(() => {
+        globalThis.result ??= Object.fromEntries(Object.entries(counts).sort())
+      })
     })
   })
   new MutationObserver((records) => {
     count('DOM updates')
-    count('messages rendered', records.flatMap(({ addedNodes }) => [...addedNodes]).filter(({ localName }) => localName === 'article').length)
+    count(
+      'messages rendered',
+      records
+        .flatMap(({ addedNodes }) => [...addedNodes])
+        .filter(({ localName }) => localName === 'article').length,
+    )
   }).observe(document, { childList: true, characterData: true, subtree: true })
 }

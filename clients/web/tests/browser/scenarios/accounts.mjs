@@ -2,7 +2,17 @@
 
 import assert from 'node:assert/strict'
 import { inspect } from '../support/browser.mjs'
-import { cluster, join, newDevice, onCleanup, passwordOf, proxy, scenario, until, visit } from '../support/harness.mjs'
+import {
+  cluster,
+  join,
+  newDevice,
+  onCleanup,
+  passwordOf,
+  proxy,
+  scenario,
+  until,
+  visit,
+} from '../support/harness.mjs'
 
 scenario('the form registers a user only while registration is open', async () => {
   const { page } = await visit('newcomer')
@@ -16,7 +26,12 @@ scenario('the form registers a user only while registration is open', async () =
   await cluster.synod('settings', 'set', 'open_registration=true')
   onCleanup(() => cluster.synod('settings', 'set', 'open_registration=false'))
   const body = JSON.stringify({ userId: 'early-bird', password: passwordOf('early-bird') })
-  const register = () => fetch(new URL('/v1/users', proxy.url), { method: 'POST', headers: { 'content-type': 'application/json' }, body })
+  const register = () =>
+    fetch(new URL('/v1/users', proxy.url), {
+      method: 'POST',
+      headers: { 'content-type': 'application/json' },
+      body,
+    })
   await until('the node has the new setting', async () => (await register()).ok)
   await submit.click()
   await page.getByRole('heading', { name: 'Hello, newcomer' }).waitFor()
@@ -39,7 +54,10 @@ scenario('remote sign-out ends a session, and local sign-out erases its data', a
   await rex.page.getByRole('button', { name: 'Sign out of this browser' }).click()
   await rex.page.getByRole('button', { name: 'Sign out', exact: true }).click()
   await rex.page.getByRole('heading', { name: 'Sign in to Synod' }).waitFor()
-  await until('no name is kept', async () => await rex.page.getByLabel('Name').inputValue() === '')
+  await until(
+    'no name is kept',
+    async () => (await rex.page.getByLabel('Name').inputValue()) === '',
+  )
 })
 
 scenario('a suspension is shown in an open page and when signing in', async () => {

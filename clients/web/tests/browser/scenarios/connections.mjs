@@ -3,7 +3,14 @@
 import assert from 'node:assert/strict'
 import { DOT } from '../support/files.mjs'
 import { cluster, join, peer, proxy, scenario, until } from '../support/harness.mjs'
-import { blockStore, freeze, halt, isLeader, waitForTransaction, watchTransactions } from '../support/suspension.mjs'
+import {
+  blockStore,
+  freeze,
+  halt,
+  isLeader,
+  waitForTransaction,
+  watchTransactions,
+} from '../support/suspension.mjs'
 
 scenario('WebTransport is used when available and interoperates with WebSocket', async () => {
   const [udo, wes] = await Promise.all([join('udo', { udp: true }), join('wes')])
@@ -20,67 +27,81 @@ scenario('WebTransport is used when available and interoperates with WebSocket',
 
 scenario('the app works under the content security policy of a node', async () => {
   const own = cluster.plainUrl(1)
-  const [ada, lin] = await Promise.all([join('ada-lin', { url: own, udp: true, serviceWorker: true }), peer('lin')])
+  const [ada, lin] = await Promise.all([
+    join('ada-lin', { url: own, udp: true, serviceWorker: true }),
+    peer('lin'),
+  ])
   await ada.ensureTransport('WebTransport')
   await ada.openDirect('lin')
-  await ada.page.locator('input[type=file]').setInputFiles({ name: 'dot.png', mimeType: 'image/png', buffer: DOT })
+  await ada.page
+    .locator('input[type=file]')
+    .setInputFiles({ name: 'dot.png', mimeType: 'image/png', buffer: DOT })
   await ada.send('from the node')
   await ada.seesState('from the node', 'delivered')
   await ada.page.getByRole('img', { name: 'dot.png' }).waitFor()
   await lin.sees('ada-lin', 'from the node')
-  await until('the page is cached', () => ada.page.evaluate(async () => !!(await caches.match('/'))))
+  await until('the page is cached', () =>
+    ada.page.evaluate(async () => !!(await caches.match('/'))),
+  )
 })
 
-scenario('three tabs share one connection, and another takes over when the leader closes', async () => {
-  const [eve, fred] = await Promise.all([join('eve'), peer('fred')])
-  await until('the first tab has a connection', () => proxy.connections === 1)
-  const [second, third] = [await eve.tab(), await eve.tab()]
-  for (const page of [eve.page, second, third]) await eve.openDirect('fred', page)
-  await eve.send('from the third', third)
-  for (const page of [eve.page, second, third]) await eve.seesState('from the third', 'delivered', page)
-  await until('the tabs share one connection', () => proxy.connections === 1)
-  await eve.page.close()
-  await fred.send('eve', 'still there?')
-  for (const page of [second, third]) await eve.sees('still there?', page)
-  await eve.send('yes', second)
-  await fred.sees('eve', 'yes')
-  await until('the tabs that are left share one connection', () => proxy.connections === 1)
-  eve.page = second
-})
+scenario(
+  'three tabs share one connection, and another takes over when the leader closes',
+  async () => {
+    const [eve, fred] = await Promise.all([join('eve'), peer('fred')])
+    await until('the first tab has a connection', () => proxy.connections === 1)
+    const [second, third] = [await eve.tab(), await eve.tab()]
+    for (const page of [eve.page, second, third]) await eve.openDirect('fred', page)
+    await eve.send('from the third', third)
+    for (const page of [eve.page, second, third])
+      await eve.seesState('from the third', 'delivered', page)
+    await until('the tabs share one connection', () => proxy.connections === 1)
+    await eve.page.close()
+    await fred.send('eve', 'still there?')
+    for (const page of [second, third]) await eve.sees('still there?', page)
+    await eve.send('yes', second)
+    await fred.sees('eve', 'yes')
+    await until('the tabs that are left share one connection', () => proxy.connections === 1)
+    eve.page = second
+  },
+)
 
-scenario('a tab that is frozen in a transaction blocks no other tab, and catches up when it resumes', async () => {
-  const [ivo, joy] = await Promise.all([join('ivo-frozen'), peer('joy-frozen')])
-  await watchTransactions(ivo)
-  await ivo.openDirect('joy-frozen')
-  await ivo.send('one')
-  await ivo.seesState('one', 'delivered')
-  const tabs = [ivo.page, await ivo.tab(), await ivo.tab()]
-  for (const page of tabs) {
-    await ivo.openDirect('joy-frozen', page)
-    await ivo.sees('one', page)
-  }
-  // On a busy machine, a later tab may have taken the connection.
-  const leader = await until('a tab leads', async () => {
-    for (const page of tabs) if (await isLeader(page)) return page
-  })
-  const [nextInLine, awake] = tabs.filter((page) => page !== leader)
-  const unblock = await blockStore(awake)
-  await joy.send('ivo-frozen', 'two')
-  await waitForTransaction(leader)
-  const resumes = [await freeze(nextInLine), await freeze(leader)]
-  await unblock()
-  await ivo.sees('two', awake)
-  await ivo.send('three', awake)
-  await ivo.seesState('three', 'delivered', awake)
-  for (const resume of resumes) await resume()
-  await awake.close()
-  await joy.send('ivo-frozen', 'four')
-  for (const page of [leader, nextInLine]) {
-    await ivo.sees('four', page)
-    assert.deepEqual(await ivo.texts(page), ['one', 'two', 'three', 'four'])
-  }
-  await until('there is one connection again', () => proxy.connections === 1)
-})
+scenario(
+  'a tab that is frozen in a transaction blocks no other tab, and catches up when it resumes',
+  async () => {
+    const [ivo, joy] = await Promise.all([join('ivo-frozen'), peer('joy-frozen')])
+    await watchTransactions(ivo)
+    await ivo.openDirect('joy-frozen')
+    await ivo.send('one')
+    await ivo.seesState('one', 'delivered')
+    const tabs = [ivo.page, await ivo.tab(), await ivo.tab()]
+    for (const page of tabs) {
+      await ivo.openDirect('joy-frozen', page)
+      await ivo.sees('one', page)
+    }
+    // On a busy machine, a later tab may have taken the connection.
+    const leader = await until('a tab leads', async () => {
+      for (const page of tabs) if (await isLeader(page)) return page
+    })
+    const [nextInLine, awake] = tabs.filter((page) => page !== leader)
+    const unblock = await blockStore(awake)
+    await joy.send('ivo-frozen', 'two')
+    await waitForTransaction(leader)
+    const resumes = [await freeze(nextInLine), await freeze(leader)]
+    await unblock()
+    await ivo.sees('two', awake)
+    await ivo.send('three', awake)
+    await ivo.seesState('three', 'delivered', awake)
+    for (const resume of resumes) await resume()
+    await awake.close()
+    await joy.send('ivo-frozen', 'four')
+    for (const page of [leader, nextInLine]) {
+      await ivo.sees('four', page)
+      assert.deepEqual(await ivo.texts(page), ['one', 'two', 'three', 'four'])
+    }
+    await until('there is one connection again', () => proxy.connections === 1)
+  },
+)
 
 scenario('a message that is being queued when its tab is frozen is sent once', async () => {
   const [kim, lou] = await Promise.all([join('kim-frozen'), peer('lou-frozen')])

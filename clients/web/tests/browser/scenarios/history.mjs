@@ -1,7 +1,16 @@
 // Long conversations: paging, jumping and scrolling.
 
 import assert from 'node:assert/strict'
-import { account, join, newDevice, peer, proxy, scenario, sendBulk, until } from '../support/harness.mjs'
+import {
+  account,
+  join,
+  newDevice,
+  peer,
+  proxy,
+  scenario,
+  sendBulk,
+  until,
+} from '../support/harness.mjs'
 
 scenario('a new device has the whole history, page by page', async () => {
   await Promise.all([account('wim'), account('xia')])
@@ -12,7 +21,9 @@ scenario('a new device has the whole history, page by page', async () => {
   await other.page.getByRole('button', { name: /^To the newest message .* unread/ }).click()
   await other.sees('line 170.')
   await until('the first line is there', async () => {
-    await other.page.getByRole('log').evaluate((log) => { log.scrollTop = 0 })
+    await other.page.getByRole('log').evaluate((log) => {
+      log.scrollTop = 0
+    })
     return (await other.texts())[0] === texts[0]
   })
   assert.deepEqual(await other.texts(), texts)
@@ -22,10 +33,12 @@ scenario('a new device has the whole history, page by page', async () => {
   await (await third.search('line 23.', /line 23\./)).click()
   await third.page.getByRole('heading', { name: 'wim' }).waitFor()
   proxy.acceptsConnections = true
-  await until('it is in view', () => third.message('line 23.').evaluate((found) => {
-    const { top, bottom } = found.getBoundingClientRect()
-    return top > 0 && bottom < innerHeight
-  }))
+  await until('it is in view', () =>
+    third.message('line 23.').evaluate((found) => {
+      const { top, bottom } = found.getBoundingClientRect()
+      return top > 0 && bottom < innerHeight
+    }),
+  )
 })
 
 scenario('jumping to an old message and back loads only a window of history', async () => {
@@ -37,19 +50,29 @@ scenario('jumping to an old message and back loads only a window of history', as
   await viv.page.getByRole('button', { name: 'To the newest message' }).click()
   await viv.sees('line 1000.')
   const shown = () => viv.texts().then(({ length }) => length)
-  const inView = (text) => until(`${text} is in view`, () => viv.message(text).evaluateAll(([found]) => {
-    const { top, bottom } = found?.getBoundingClientRect() ?? { top: 0, bottom: 0 }
-    return top > 0 && bottom < innerHeight
-  }))
+  const inView = (text) =>
+    until(`${text} is in view`, () =>
+      viv.message(text).evaluateAll(([found]) => {
+        const { top, bottom } = found?.getBoundingClientRect() ?? { top: 0, bottom: 0 }
+        return top > 0 && bottom < innerHeight
+      }),
+    )
   // Scrolling up loads more without moving the visible messages. The scroll event is held back
   // until a new message has arrived.
   const log = viv.page.getByRole('log')
-  await until('the newest are there', async () => (await viv.texts()).slice(-50).join() === texts.slice(-50).join())
+  await until(
+    'the newest are there',
+    async () => (await viv.texts()).slice(-50).join() === texts.slice(-50).join(),
+  )
   const [id, place] = await log.evaluate((log) => {
-    globalThis.late = (event) => { event.stopImmediatePropagation() }
+    globalThis.late = (event) => {
+      event.stopImmediatePropagation()
+    }
     addEventListener('scroll', late, { capture: true })
     log.scrollTop = 300
-    const inView = [...log.querySelectorAll('article')].find((one) => one.getBoundingClientRect().top > log.getBoundingClientRect().top)
+    const inView = [...log.querySelectorAll('article')].find(
+      (one) => one.getBoundingClientRect().top > log.getBoundingClientRect().top,
+    )
     return [inView.id, inView.getBoundingClientRect().top]
   })
   await sendBulk('ula', 'viv', ['line 1001.'])
@@ -58,15 +81,17 @@ scenario('jumping to an old message and back loads only a window of history', as
     removeEventListener('scroll', late, { capture: true })
     log.dispatchEvent(new Event('scroll'))
   })
-  await until('more has come', async () => await shown() > 50)
+  await until('more has come', async () => (await shown()) > 50)
   const now = await viv.page.locator(`#${id}`).evaluate((seen) => seen.getBoundingClientRect().top)
   assert.ok(Math.abs(now - place) < 2, `${place} became ${now}`)
   await (await viv.search('line 7.', /line 7\./)).click()
   await inView('line 7.')
-  assert.ok(await shown() <= 300, 'messages in between are not loaded')
+  assert.ok((await shown()) <= 300, 'messages in between are not loaded')
   // Scrolling down loads more below and drops messages far above.
   await until('there is more below', async () => {
-    await log.evaluate((log) => { log.scrollTop = log.scrollHeight })
+    await log.evaluate((log) => {
+      log.scrollTop = log.scrollHeight
+    })
     return (await viv.texts()).includes('line 600.')
   })
   const seen = await viv.texts()
@@ -80,12 +105,17 @@ scenario('jumping to an old message and back loads only a window of history', as
 scenario('a search is repeated while the server indexes older messages', async () => {
   const [{ page }] = await Promise.all([join('quil'), account('quon')])
   await sendBulk('quon', 'quil', ['an old quince'])
-  const indexing = (route) => route.fulfill({ json: { messages: [], incomplete: true, next_before: null } })
+  const indexing = (route) =>
+    route.fulfill({ json: { messages: [], incomplete: true, next_before: null } })
   await page.route(/v1\/search/, indexing)
   await page.getByRole('searchbox').fill('quince')
   const notice = page.getByText('Searching older messages…')
   await notice.waitFor()
   await page.unroute(/v1\/search/, indexing)
   await notice.waitFor({ state: 'hidden' })
-  await page.getByRole('navigation').getByRole('button', { name: /an old quince/ }).last().waitFor()
+  await page
+    .getByRole('navigation')
+    .getByRole('button', { name: /an old quince/ })
+    .last()
+    .waitFor()
 })

@@ -5,46 +5,68 @@ import { waitForKeyPackages } from '../support/encryption.mjs'
 import { join, peer, scenario, screenshot } from '../support/harness.mjs'
 
 /** Each is one character of 63 kB. */
-const LONG_CLUSTERS = [`a${'\u0301\u0316'.repeat(16_000)}`, `a${'\u0e33\u{1f3fd}'.repeat(9_000)}`, '©\u{1f3fd}\u200d'.repeat(7_000)]
+const LONG_CLUSTERS = [
+  `a${'\u0301\u0316'.repeat(16_000)}`,
+  `a${'\u0e33\u{1f3fd}'.repeat(9_000)}`,
+  '©\u{1f3fd}\u200d'.repeat(7_000),
+]
 const LEGITIMATE = 'Tiếng Việt, שָׁלוֹם, नमस्ते, น้ำ, 👩🏽\u200d🚀, 🇩🇪'
 
 /** Counts what the time of a layout depends on. */
 async function assertBounded(page) {
   const { block, cluster } = await page.evaluate(() => {
     const texts = [...document.querySelectorAll('p, .cut')].map(({ textContent }) => textContent)
-    const clusters = texts.flatMap((text) => Array.from(new Intl.Segmenter().segment(text), ({ segment }) => [...segment].length))
-    return { block: Math.max(...texts.map(({ length }) => length)), cluster: Math.max(...new Set(clusters)) }
+    const clusters = texts.flatMap((text) =>
+      Array.from(new Intl.Segmenter().segment(text), ({ segment }) => [...segment].length),
+    )
+    return {
+      block: Math.max(...texts.map(({ length }) => length)),
+      cluster: Math.max(...new Set(clusters)),
+    }
   })
-  assert.ok(block <= 1_510 && cluster <= 32, `a block has ${block} code units, and a character ${cluster} code points`)
+  assert.ok(
+    block <= 1_510 && cluster <= 32,
+    `a block has ${block} code units, and a character ${cluster} code points`,
+  )
 }
 
-scenario('a node refuses oversized characters, and the page bounds the text that a node cannot see', async () => {
-  const [hedda, zalgo] = await Promise.all([join('hedda'), peer('zalgo')])
-  const to = { kind: 'direct', name: 'hedda' }
-  const first = await zalgo.send(to, LEGITIMATE)
-  for (const text of LONG_CLUSTERS) {
-    await assert.rejects(zalgo.send(to, text), { code: 'invalid_request' })
-    await assert.rejects(zalgo.client.updateMessage(first, { text }), { code: 'invalid_request', field: 'messageText' })
-    await assert.rejects(zalgo.rest.send({ receiverId: 'hedda', messageText: text }), { code: 'invalid_request', field: 'messageText' })
-  }
-  await hedda.openDirect('zalgo')
-  await hedda.sees(LEGITIMATE)
-  await waitForKeyPackages(hedda, 'zalgo')
-  await hedda.enableEncryption()
-  await hedda.send('encrypted now')
-  await zalgo.sees(to, 'encrypted now')
+scenario(
+  'a node refuses oversized characters, and the page bounds the text that a node cannot see',
+  async () => {
+    const [hedda, zalgo] = await Promise.all([join('hedda'), peer('zalgo')])
+    const to = { kind: 'direct', name: 'hedda' }
+    const first = await zalgo.send(to, LEGITIMATE)
+    for (const text of LONG_CLUSTERS) {
+      await assert.rejects(zalgo.send(to, text), { code: 'invalid_request' })
+      await assert.rejects(zalgo.client.updateMessage(first, { text }), {
+        code: 'invalid_request',
+        field: 'messageText',
+      })
+      await assert.rejects(zalgo.rest.send({ receiverId: 'hedda', messageText: text }), {
+        code: 'invalid_request',
+        field: 'messageText',
+      })
+    }
+    await hedda.openDirect('zalgo')
+    await hedda.sees(LEGITIMATE)
+    await waitForKeyPackages(hedda, 'zalgo')
+    await hedda.enableEncryption()
+    await hedda.send('encrypted now')
+    await zalgo.sees(to, 'encrypted now')
 
-  // The markers keep these modifiers apart only until the text is formatted.
-  for (const text of [...LONG_CLUSTERS, `${'\u{1f3fd}'.repeat(20)}\``.repeat(4)]) await zalgo.send(to, text)
-  await zalgo.send(to, `${'aא'.repeat(21_000)} the end`)
-  const more = hedda.page.getByRole('button', { name: 'Show more' })
-  await more.waitFor()
-  await hedda.page.reload()
-  await more.waitFor()
-  await assertBounded(hedda.page)
-  await screenshot(hedda.page, 'hostile-text')
-  await more.click()
-  await hedda.sees('the end')
-  await assertBounded(hedda.page)
-  await hedda.sendAndWait('still here')
-})
+    // The markers keep these modifiers apart only until the text is formatted.
+    for (const text of [...LONG_CLUSTERS, `${'\u{1f3fd}'.repeat(20)}\``.repeat(4)])
+      await zalgo.send(to, text)
+    await zalgo.send(to, `${'aא'.repeat(21_000)} the end`)
+    const more = hedda.page.getByRole('button', { name: 'Show more' })
+    await more.waitFor()
+    await hedda.page.reload()
+    await more.waitFor()
+    await assertBounded(hedda.page)
+    await screenshot(hedda.page, 'hostile-text')
+    await more.click()
+    await hedda.sees('the end')
+    await assertBounded(hedda.page)
+    await hedda.sendAndWait('still here')
+  },
+)

@@ -8,7 +8,10 @@ scenario('two users chat and see sent, delivered and read states', async () => {
   await ann.openDirect('bea')
   await ann.send('hello, <b>Bea</b>')
   await ann.seesState('hello, <b>Bea</b>', 'delivered')
-  await bea.page.getByRole('link', { name: /ann/ }).getByText('1 unread').waitFor({ state: 'attached' })
+  await bea.page
+    .getByRole('link', { name: /ann/ })
+    .getByText('1 unread')
+    .waitFor({ state: 'attached' })
   await bea.page.getByRole('link', { name: /ann/ }).click()
   await bea.sees('hello, <b>Bea</b>')
   await ann.seesState('hello, <b>Bea</b>', 'read')
@@ -43,12 +46,20 @@ scenario('no message breaks the page, and a rendering error stays within its mes
   await vic.openDirect('mallory')
   await sendBulk('mallory', 'victim', [
     { messageText: 'a repeated URI', attachmentURI: [uri, uri] },
-    { messageText: 'odd URIs', attachmentURI: ['javascript:alert(1)', 'http://[', '%', '#name=%ff&size=1e999', '__proto__'] },
-    ...['day 1', 'at 1', '__proto__'].map((messageId) => ({ messageId, messageText: `the id ${messageId}`, timestamp: 'never' })),
+    {
+      messageText: 'odd URIs',
+      attachmentURI: ['javascript:alert(1)', 'http://[', '%', '#name=%ff&size=1e999', '__proto__'],
+    },
+    ...['day 1', 'at 1', '__proto__'].map((messageId) => ({
+      messageId,
+      messageText: `the id ${messageId}`,
+      timestamp: 'never',
+    })),
     `marks a${'\u0301'.repeat(30)} and \u202e\u0000 controls`,
   ])
   await mal.send('still working')
-  for (const one of [mal, vic]) for (const text of ['a repeated URI', 'the id day 1', 'still working']) await one.sees(text)
+  for (const one of [mal, vic])
+    for (const text of ['a repeated URI', 'the id day 1', 'still working']) await one.sees(text)
   assert.equal(await vic.page.getByRole('link', { name: uri }).count(), 2)
   assert.deepEqual(vic.errors, [])
 
@@ -71,7 +82,10 @@ scenario('system messages and streamed answers are shown', async () => {
   const shop = await account('auth0|shop')
   await shop.send({ receiverId: 'violet', messageText: 'Your order has shipped', system: true })
   await violet.page.getByRole('link', { name: /auth0\|shop/ }).click()
-  await violet.page.getByRole('log').locator('.note', { hasText: 'Your order has shipped' }).waitFor()
+  await violet.page
+    .getByRole('log')
+    .locator('.note', { hasText: 'Your order has shipped' })
+    .waitFor()
   const answer = { receiverId: 'violet', messageId: 'answer' }
   await shop.sendPartial({ ...answer, messageText: 'It arrives on' })
   await violet.page.locator('.partial', { hasText: 'It arrives on' }).waitFor()

@@ -2,7 +2,16 @@
 
 import assert from 'node:assert/strict'
 import { inspect } from '../support/browser.mjs'
-import { goOffline, goOnline, join, peer, PHONE, proxy, scenario, until } from '../support/harness.mjs'
+import {
+  goOffline,
+  goOnline,
+  join,
+  peer,
+  PHONE,
+  proxy,
+  scenario,
+  until,
+} from '../support/harness.mjs'
 
 scenario('messages written offline survive a page close and are sent once, in order', async () => {
   const [cora, dov] = await Promise.all([join('cora', { serviceWorker: true }), peer('dov')])
@@ -10,7 +19,9 @@ scenario('messages written offline survive a page close and are sent once, in or
   await cora.send('before')
   await cora.seesState('before', 'delivered')
   // The service worker activates once it has cached everything.
-  await until('the page is cached', () => cora.page.evaluate(async () => !!(await navigator.serviceWorker.getRegistration())?.active))
+  await until('the page is cached', () =>
+    cora.page.evaluate(async () => !!(await navigator.serviceWorker.getRegistration())?.active),
+  )
   await goOffline()
   for (const text of ['one', 'two', 'three']) await cora.send(text)
   await cora.seesState('three', 'queued')
@@ -30,28 +41,31 @@ scenario('messages written offline survive a page close and are sent once, in or
   assert.deepEqual(await cora.texts(), ['before', 'one', 'two', 'three', 'four'])
 })
 
-scenario('messages are sent once and in order despite page closes and network failures', async () => {
-  const [uma, vic] = await Promise.all([join('uma'), peer('vic')])
-  const sent = []
-  for (let round = 0; round < 8; round += 1) {
-    await uma.openDirect('vic')
-    for (let at = 0; at < 4; at += 1) {
-      sent.push(`${round}.${at} of uma`)
-      await uma.sendAndWait(sent.at(-1))
+scenario(
+  'messages are sent once and in order despite page closes and network failures',
+  async () => {
+    const [uma, vic] = await Promise.all([join('uma'), peer('vic')])
+    const sent = []
+    for (let round = 0; round < 8; round += 1) {
+      await uma.openDirect('vic')
+      for (let at = 0; at < 4; at += 1) {
+        sent.push(`${round}.${at} of uma`)
+        await uma.sendAndWait(sent.at(-1))
+      }
+      // Close at varying points of the exchange, sometimes dropping the connections first.
+      await new Promise((resolve) => setTimeout(resolve, round * 13))
+      if (round % 3 === 2) proxy.dropConnections()
+      const next = await uma.tab()
+      await uma.page.close()
+      uma.page = next
     }
-    // Close at varying points of the exchange, sometimes dropping the connections first.
-    await new Promise((resolve) => setTimeout(resolve, round * 13))
-    if (round % 3 === 2) proxy.dropConnections()
-    const next = await uma.tab()
-    await uma.page.close()
-    uma.page = next
-  }
-  await uma.openDirect('vic')
-  await uma.seesState(sent.at(-1), 'delivered')
-  await vic.sees('uma', sent.at(-1))
-  assert.deepEqual(await vic.texts('uma'), sent)
-  assert.deepEqual(await uma.texts(), sent)
-})
+    await uma.openDirect('vic')
+    await uma.seesState(sent.at(-1), 'delivered')
+    await vic.sees('uma', sent.at(-1))
+    assert.deepEqual(await vic.texts('uma'), sent)
+    assert.deepEqual(await uma.texts(), sent)
+  },
+)
 
 scenario('an offline page says so, and reports missing history', async () => {
   const [abe, bo] = await Promise.all([peer('abe'), peer('bo')])

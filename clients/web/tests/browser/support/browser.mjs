@@ -17,16 +17,32 @@ export const PHONE = { width: 375, height: 700 }
 /** Chromium uses only the last `--disable-features`, so this list replaces that of Playwright. */
 const DISABLED_FEATURES = [
   // Each window would load these parts of the browser's own interface in further processes.
-  'WebUIOmniboxPopup', 'WebUIOmniboxAimPopup', 'WebUIOmniboxFullPopup', 'InitialWebUI', 'WebUIReloadButton', 'PreloadTopChromeWebUI',
+  'WebUIOmniboxPopup',
+  'WebUIOmniboxAimPopup',
+  'WebUIOmniboxFullPopup',
+  'InitialWebUI',
+  'WebUIReloadButton',
+  'PreloadTopChromeWebUI',
   // Each context would start a process that it never uses.
   'SpareRendererForSitePerProcess',
   // Playwright relies on these being off.
-  'AvoidUnnecessaryBeforeUnloadCheckSync', 'DestroyProfileOnBrowserClose', 'HttpsUpgrades', 'PaintHolding', 'ThirdPartyStoragePartitioning',
-  'AimEnabled', 'GlobalMediaControls', 'LensOverlay', 'MediaRouter', 'OptimizationHints', 'Translate',
+  'AvoidUnnecessaryBeforeUnloadCheckSync',
+  'DestroyProfileOnBrowserClose',
+  'HttpsUpgrades',
+  'PaintHolding',
+  'ThirdPartyStoragePartitioning',
+  'AimEnabled',
+  'GlobalMediaControls',
+  'LensOverlay',
+  'MediaRouter',
+  'OptimizationHints',
+  'Translate',
 ]
 
 /** Starts `chromium` or `firefox`. Its microphone is a synthetic one. */
-export function openBrowser(name = 'chromium') { return { chromium: openChromium, firefox: openFirefox }[name]() }
+export function openBrowser(name = 'chromium') {
+  return { chromium: openChromium, firefox: openFirefox }[name]()
+}
 
 let firefoxDownloads
 
@@ -38,22 +54,33 @@ let firefoxDownloads
 async function openFirefox() {
   if (!existsSync(FIREFOX)) throw new Error('Firefox not found: apt-get install firefox-esr')
   const firefoxUserPrefs = {
-    'media.navigator.streams.fake': true, 'media.navigator.permission.disabled': true, 'media.autoplay.default': 0, 'dom.ipc.processPrelaunch.enabled': false,
+    'media.navigator.streams.fake': true,
+    'media.navigator.permission.disabled': true,
+    'media.autoplay.default': 0,
+    'dom.ipc.processPrelaunch.enabled': false,
   }
   firefoxDownloads = await mkdtemp(join(tmpdir(), 'synod-downloads-'))
   process.once('exit', () => rmSync(firefoxDownloads, { recursive: true, force: true }))
-  const browser = await firefox.launch({ channel: 'moz-firefox', executablePath: FIREFOX, downloadsPath: firefoxDownloads, firefoxUserPrefs })
+  const browser = await firefox.launch({
+    channel: 'moz-firefox',
+    executablePath: FIREFOX,
+    downloadsPath: firefoxDownloads,
+    firefoxUserPrefs,
+  })
   // Playwright sends this command for every context, and Firefox ESR does not have it.
   const session = browser._connection.toImpl(browser)._browserSession
   const send = session.send.bind(session)
-  session.send = async (method, parameters) => (method === 'emulation.setMediaFeaturesOverride' ? {} : send(method, parameters))
+  session.send = async (method, parameters) =>
+    method === 'emulation.setMediaFeaturesOverride' ? {} : send(method, parameters)
   return browser
 }
 
 const isFirefox = (page) => page.context().browser().browserType() === firefox
 
 /** Firefox is started with the permission, and cannot be given it later. */
-export async function allowMicrophone(page) { if (!isFirefox(page)) await page.context().grantPermissions(['microphone']) }
+export async function allowMicrophone(page) {
+  if (!isFirefox(page)) await page.context().grantPermissions(['microphone'])
+}
 
 /** Runs an action that saves a file, which must not be empty, and returns the file's text. */
 export async function readDownload(page, action) {
@@ -65,7 +92,9 @@ export async function readDownload(page, action) {
   const before = await readdir(firefoxDownloads)
   await action()
   return until('the file is saved', async () => {
-    const name = (await readdir(firefoxDownloads)).find((name) => !before.includes(name) && !name.endsWith('.part'))
+    const name = (await readdir(firefoxDownloads)).find(
+      (name) => !before.includes(name) && !name.endsWith('.part'),
+    )
     return name && readFile(join(firefoxDownloads, name), 'utf8').catch(() => '')
   })
 }
@@ -75,13 +104,19 @@ const colorSchemesOf = (page) => (isFirefox(page) ? [undefined] : ['dark', 'ligh
 
 async function openChromium() {
   if (!existsSync(CHROMIUM)) throw new Error('Chromium not found: apt-get install chromium')
-  const args = ['--no-sandbox', '--disable-gpu', '--use-fake-device-for-media-stream', `--disable-features=${DISABLED_FEATURES}`]
+  const args = [
+    '--no-sandbox',
+    '--disable-gpu',
+    '--use-fake-device-for-media-stream',
+    `--disable-features=${DISABLED_FEATURES}`,
+  ]
   return chromium.launch({ executablePath: CHROMIUM, args })
 }
 
 /** Asserts that axe finds no accessibility violation in the page as it is now. */
 export async function axe(page, where = page.url()) {
-  if (!(await page.evaluate(() => 'axe' in globalThis))) await page.evaluate(`${await readFile(AXE, 'utf8')}; undefined`)
+  if (!(await page.evaluate(() => 'axe' in globalThis)))
+    await page.evaluate(`${await readFile(AXE, 'utf8')}; undefined`)
   const found = await page.evaluate(async () => {
     const { violations } = await globalThis.axe.run({ resultTypes: ['violations'] })
     return violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`)
@@ -103,7 +138,10 @@ export async function screenshot(page, name) {
     await page.setViewportSize(viewport)
     for (const colorScheme of colorSchemesOf(page)) {
       if (colorScheme) await page.emulateMedia({ colorScheme })
-      await page.screenshot({ path: join(directory, `${name}-${size}-${colorScheme ?? 'firefox'}.png`), ...options })
+      await page.screenshot({
+        path: join(directory, `${name}-${size}-${colorScheme ?? 'firefox'}.png`),
+        ...options,
+      })
     }
   }
   await page.setViewportSize(original)

@@ -40,11 +40,21 @@ export async function startCluster() {
   async function start(node, ...args) {
     const child = spawn(BINARY, ['start', '--config', config(node), ...args], { env })
     processes.set(node, child)
-    for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { log = (log + chunk).slice(-10_000) })
-    await until(() => `node ${node} is ready:\n${log}`, () => {
-      if (child.exitCode !== null) throw new Error(`node ${node} did not start:\n${log}`)
-      return fetch(`http://127.0.0.1:${ports[node - 1] + 3}/readyz`).then(({ ok }) => ok, () => false)
-    }, STARTUP_TIMEOUT_MS)
+    for (const stream of [child.stdout, child.stderr])
+      stream.on('data', (chunk) => {
+        log = (log + chunk).slice(-10_000)
+      })
+    await until(
+      () => `node ${node} is ready:\n${log}`,
+      () => {
+        if (child.exitCode !== null) throw new Error(`node ${node} did not start:\n${log}`)
+        return fetch(`http://127.0.0.1:${ports[node - 1] + 3}/readyz`).then(
+          ({ ok }) => ok,
+          () => false,
+        )
+      },
+      STARTUP_TIMEOUT_MS,
+    )
   }
   async function kill(node) {
     const child = processes.get(node)
@@ -59,30 +69,66 @@ export async function startCluster() {
   async function waitUntilReplicated() {
     const token = (await readFile(join(data, 'synod', 'contexts', 'test.operator'), 'utf8')).trim()
     let report = ''
-    await until(() => `every shard has a leader and three voters:\n${report}`, async () => {
-      const response = await fetch(`${plainUrl(1)}v1/cluster/shards`, { headers: { authorization: `Bearer ${token}` } })
-      report = await response.text()
-      const isReplicated = ({ leader, moving, votersInForce }) => leader && !moving && votersInForce.length === NODES.length
-      return response.ok && JSON.parse(report).shards.every(isReplicated)
-    }, STARTUP_TIMEOUT_MS, 500)
+    await until(
+      () => `every shard has a leader and three voters:\n${report}`,
+      async () => {
+        const response = await fetch(`${plainUrl(1)}v1/cluster/shards`, {
+          headers: { authorization: `Bearer ${token}` },
+        })
+        report = await response.text()
+        const isReplicated = ({ leader, moving, votersInForce }) =>
+          leader && !moving && votersInForce.length === NODES.length
+        return response.ok && JSON.parse(report).shards.every(isReplicated)
+      },
+      STARTUP_TIMEOUT_MS,
+      500,
+    )
   }
 
   try {
     for (const node of NODES) {
-      const listen = ['client', 'peer', 'operations', 'plain'].map((name, at) => `${name} = "127.0.0.1:${ports[node - 1] + at}"`)
+      const listen = ['client', 'peer', 'operations', 'plain'].map(
+        (name, at) => `${name} = "127.0.0.1:${ports[node - 1] + at}"`,
+      )
       await mkdir(join(data, `node-${node}`))
       const shards = SHARDS && node === 1 ? ['[cluster]', `shards = ${SHARDS}`] : []
-      await writeFile(config(node), ['data = "data"', '[listen]', ...listen, ...shards, ...LOCAL_PUSH].join('\n'))
+      await writeFile(
+        config(node),
+        ['data = "data"', '[listen]', ...listen, ...shards, ...LOCAL_PUSH].join('\n'),
+      )
     }
-    const { client, ca: caFile, joinToken, claim } = JSON.parse(await synod('init', '--config', config(1), '--json'))
+    const {
+      client,
+      ca: caFile,
+      joinToken,
+      claim,
+    } = JSON.parse(await synod('init', '--config', config(1), '--json'))
     await start(1)
-    await synod('operator', 'claim', claim, '--name', 'test', '--addr', client, '--ca', caFile, '--ctx', 'test')
+    await synod(
+      'operator',
+      'claim',
+      claim,
+      '--name',
+      'test',
+      '--addr',
+      client,
+      '--ca',
+      caFile,
+      '--ctx',
+      'test',
+    )
     const apiKey = (await synod('api-key', 'create', 'test')).trim()
     for (const node of NODES.slice(1)) await start(node, '--join', joinToken)
     const ca = await readFile(caFile, 'utf8')
     const urls = ports.map((port) => `https://127.0.0.1:${port}`)
     return {
-      data, ports, urls, ca, apiKey, kill, stop,
+      data,
+      ports,
+      urls,
+      ca,
+      apiKey,
+      kill,
+      stop,
       /** Returns the end of the nodes' output. */
       log: () => log,
       /** The address at which a node serves its embedded page, without TLS. */

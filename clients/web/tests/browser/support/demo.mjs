@@ -24,21 +24,38 @@ export async function startDemo() {
   process.once('exit', () => demo.kill('SIGKILL'))
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(1))
   let output = ''
-  for (const stream of [demo.stdout, demo.stderr]) stream.on('data', (chunk) => { output += chunk })
-  await until(() => `the demo is ready:\n${output}`, () => {
-    if (demo.exitCode !== null) throw new Error(`the demo did not start:\n${output}`)
-    return output.includes('CA file')
-  }, STARTUP_TIMEOUT_MS)
+  for (const stream of [demo.stdout, demo.stderr])
+    stream.on('data', (chunk) => {
+      output += chunk
+    })
+  await until(
+    () => `the demo is ready:\n${output}`,
+    () => {
+      if (demo.exitCode !== null) throw new Error(`the demo did not start:\n${output}`)
+      return output.includes('CA file')
+    },
+    STARTUP_TIMEOUT_MS,
+  )
 
   const read = (name) => readFile(join(data, name), 'utf8')
   const { links, operator } = JSON.parse(await read('demo.json'))
   const url = (node) => `https://127.0.0.1:${PORT_BASE + 10 * (node - 1)}`
-  const backend = createServerClient({ url: [1, 2, 3].map(url), ca: await read('ca.pem'), apiKey: (await read('api-key')).trim() })
+  const backend = createServerClient({
+    url: [1, 2, 3].map(url),
+    ca: await read('ca.pem'),
+    apiKey: (await read('api-key')).trim(),
+  })
   return {
-    links, operator, url, backend, output: () => output,
+    links,
+    operator,
+    url,
+    backend,
+    output: () => output,
     /** Runs a command as an operator, and returns its output. */
     synod: async (...args) => (await promisify(execFile)(BINARY, args, { env })).stdout,
-    async kill(node) { process.kill(await pidOf(join(data, `node-${node}`, 'node.toml')), 'SIGKILL') },
+    async kill(node) {
+      process.kill(await pidOf(join(data, `node-${node}`, 'node.toml')), 'SIGKILL')
+    },
     async stop() {
       backend.close()
       if (demo.kill('SIGINT')) await once(demo, 'exit')
@@ -49,7 +66,9 @@ export async function startDemo() {
 
 async function pidOf(config) {
   for (const pid of await readdir('/proc')) {
-    const line = /^\d+$/.test(pid) ? await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '') : ''
+    const line = /^\d+$/.test(pid)
+      ? await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '')
+      : ''
     if (line.includes(config)) return Number(pid)
   }
   throw new Error(`no process has ${config}`)

@@ -10,26 +10,45 @@ import { until } from './until.mjs'
 export async function startRustPeer(cluster, name, peer) {
   const session = await cluster.backend.createSession(name, { deviceName: 'a Rust device' })
   const file = join(cluster.data, `e2ee_peer-${session.deviceId}`)
-  await writeFile(`${file}.json`, JSON.stringify({
-    nodes: cluster.ports.map((port) => `127.0.0.1:${port}`), ca: cluster.ca, peer, user: name,
-    device: session.deviceId, access: session.accessToken, refresh: session.refreshToken, store: `${file}.db`,
-  }))
-  const child = spawn(process.env.SYNOD_E2EE_PEER ?? 'e2ee_peer', [`${file}.json`], { stdio: ['pipe', 'pipe', 'inherit'] })
+  await writeFile(
+    `${file}.json`,
+    JSON.stringify({
+      nodes: cluster.ports.map((port) => `127.0.0.1:${port}`),
+      ca: cluster.ca,
+      peer,
+      user: name,
+      device: session.deviceId,
+      access: session.accessToken,
+      refresh: session.refreshToken,
+      store: `${file}.db`,
+    }),
+  )
+  const child = spawn(process.env.SYNOD_E2EE_PEER ?? 'e2ee_peer', [`${file}.json`], {
+    stdio: ['pipe', 'pipe', 'inherit'],
+  })
   const output = []
   createInterface({ input: child.stdout }).on('line', (line) => output.push(JSON.parse(line)))
   const waitForOutput = async (predicate) => {
-    await until(() => `${name}'s device prints the expected line; output so far: ${JSON.stringify(output)}`, () => output.some(predicate))
+    await until(
+      () => `${name}'s device prints the expected line; output so far: ${JSON.stringify(output)}`,
+      () => output.some(predicate),
+    )
     return output.find(predicate)
   }
   return {
-    output, waitForOutput,
-    send(line) { child.stdin.write(`${line}\n`) },
+    output,
+    waitForOutput,
+    send(line) {
+      child.stdin.write(`${line}\n`)
+    },
     receives: (text) => waitForOutput((one) => one.received === text),
     /** Runs a line, and returns the first later output that has `field`. Throws if the command fails. */
     async run(line, field) {
       const earlier = new Set(output)
       child.stdin.write(`${line}\n`)
-      const result = await waitForOutput((one) => !earlier.has(one) && (field in one || one.command === line))
+      const result = await waitForOutput(
+        (one) => !earlier.has(one) && (field in one || one.command === line),
+      )
       if (result.error) throw new Error(`${line}: ${result.error}`)
       return result
     },
@@ -42,7 +61,11 @@ export async function startRustPeer(cluster, name, peer) {
       child.stdin.write('/number\n')
       return (await waitForOutput((one) => 'number' in one)).number
     },
-    signal(name) { child.kill(name) },
-    stop() { child.kill('SIGKILL') },
+    signal(name) {
+      child.kill(name)
+    },
+    stop() {
+      child.kill('SIGKILL')
+    },
   }
 }

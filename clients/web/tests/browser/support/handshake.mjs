@@ -13,7 +13,9 @@ export function corruptNextHandshake(page) {
     const HEADER = [0, 1, 0, 4, 0, 1, 0, 1]
     const { send } = WebSocket.prototype
     WebSocket.prototype.send = function (frame) {
-      const start = frame.findIndex((_, at) => HEADER.every((byte, offset) => frame[at + offset] === byte))
+      const start = frame.findIndex((_, at) =>
+        HEADER.every((byte, offset) => frame[at + offset] === byte),
+      )
       if (start < 0) return send.call(this, frame)
       WebSocket.prototype.send = send
       // The protobuf length before it has two bytes for a small group.

@@ -36,10 +36,14 @@ let people = []
 const cleanups = []
 
 /** Declares a scenario. Those with `killsNodes` run last, and each starts with all nodes alive. */
-export function scenario(name, run, { killsNodes = false } = {}) { scenarios.push({ name, run, killsNodes }) }
+export function scenario(name, run, { killsNodes = false } = {}) {
+  scenarios.push({ name, run, killsNodes })
+}
 
 /** Registers a function that runs when the current scenario ends. */
-export function onCleanup(cleanup) { cleanups.push(cleanup) }
+export function onCleanup(cleanup) {
+  cleanups.push(cleanup)
+}
 
 /** Creates a user, and returns the SDK's backend client acting as that user. */
 export async function account(name, fields) {
@@ -77,7 +81,10 @@ export async function visit(name, { url = proxy.url, ...options } = {}) {
 
 /** Creates a user with the password `passwordOf(name)`, and signs it in to a new browser context. */
 export async function join(name, options) {
-  const [person] = await Promise.all([visit(name, options), account(name, { password: passwordOf(name) })])
+  const [person] = await Promise.all([
+    visit(name, options),
+    account(name, { password: passwordOf(name) }),
+  ])
   await person.signIn()
   return person
 }
@@ -92,7 +99,10 @@ export async function newDevice({ name }, options) {
 /** Sends a request as a user, for routes that the backend client lacks. Returns the response. */
 export async function fetchAs(name, path, { headers, ...init } = {}) {
   const { accessToken } = await cluster.backend.createSession(name)
-  return fetch(new URL(path, proxy.url), { ...init, headers: { authorization: `Bearer ${accessToken}`, ...headers } })
+  return fetch(new URL(path, proxy.url), {
+    ...init,
+    headers: { authorization: `Bearer ${accessToken}`, ...headers },
+  })
 }
 
 /** Stores many direct messages of a user, in order. An object gives a message's raw JSON fields. */
@@ -102,17 +112,23 @@ export async function sendBulk(from, to, items) {
   await until('the socket is open', () => socket.readyState === WebSocket.OPEN)
   socket.send(JSON.stringify({ token: accessToken }))
   const payload = items.map((item) => ({
-    receiverId: to, messageId: crypto.randomUUID(), timestamp: '', ...(typeof item === 'string' ? { messageText: item } : item),
+    receiverId: to,
+    messageId: crypto.randomUUID(),
+    timestamp: '',
+    ...(typeof item === 'string' ? { messageText: item } : item),
   }))
   // A later status repeats `receivedServer`, so count messages and not items.
   const stored = new Set()
   socket.onmessage = ({ data }) => {
-    for (const item of JSON.parse(data).payload ?? []) if (item.receivedServer) stored.add(item.messageId)
+    for (const item of JSON.parse(data).payload ?? [])
+      if (item.receivedServer) stored.add(item.messageId)
   }
   for (let sent = 0; sent < payload.length; sent += BULK_FRAME_MAX) {
     const frame = payload.slice(sent, sent + BULK_FRAME_MAX)
     socket.send(JSON.stringify({ connection_id: '', payload: frame }))
-    await until('the messages are stored', () => frame.every(({ messageId }) => stored.has(messageId)))
+    await until('the messages are stored', () =>
+      frame.every(({ messageId }) => stored.has(messageId)),
+    )
   }
   socket.close()
 }
@@ -124,7 +140,10 @@ export async function sendBulk(from, to, items) {
 export async function goOffline() {
   for (const { context } of people) await context.setOffline(true)
   proxy.cut()
-  for (const { page } of people) await page.getByRole('button', { name: 'Try now', includeHidden: true }).waitFor({ state: 'attached' })
+  for (const { page } of people)
+    await page
+      .getByRole('button', { name: 'Try now', includeHidden: true })
+      .waitFor({ state: 'attached' })
 }
 
 /** Brings all browsers online. The `online` event makes each page reconnect immediately. */
@@ -136,14 +155,22 @@ export async function goOnline() {
 /** Runs all scenarios in `chromium` or `firefox`, or only those of the subjects in `selected`. */
 export async function runScenarios(selected, browserName) {
   const directory = new URL('../scenarios/', import.meta.url)
-  const files = new Map(readdirSync(directory).sort().map((file) => [basename(file, '.mjs'), new URL(file, directory)]))
-  for (const subject of selected) if (!files.has(subject)) throw new Error(`no subject ${subject}: choose from ${[...files.keys()]}`)
+  const files = new Map(
+    readdirSync(directory)
+      .sort()
+      .map((file) => [basename(file, '.mjs'), new URL(file, directory)]),
+  )
+  for (const subject of selected)
+    if (!files.has(subject))
+      throw new Error(`no subject ${subject}: choose from ${[...files.keys()]}`)
   for (const [subject, url] of files) {
     await import(url)
     for (const declared of scenarios) declared.subject ??= subject
   }
   assertDistinctUsers()
-  const chosen = scenarios.filter(({ subject }) => selected.length === 0 || selected.includes(subject))
+  const chosen = scenarios.filter(
+    ({ subject }) => selected.length === 0 || selected.includes(subject),
+  )
   describe(`the chat page in ${browserName}`, () => {
     before(async () => {
       browser = await openBrowser(browserName)
@@ -155,7 +182,9 @@ export async function runScenarios(selected, browserName) {
       proxy?.stop()
       await cluster?.stop()
     })
-    for (const { subject, name, run, killsNodes } of chosen.toSorted((one, other) => one.killsNodes - other.killsNodes)) {
+    for (const { subject, name, run, killsNodes } of chosen.toSorted(
+      (one, other) => one.killsNodes - other.killsNodes,
+    )) {
       test(`${subject}: ${name}`, { timeout: SCENARIO_TIMEOUT_MS }, (context) => {
         context.after(cleanUp)
         return runOne(run, killsNodes)
@@ -170,13 +199,17 @@ async function runOne(run, killsNodes) {
     await run()
   } catch (error) {
     for (const { name, page, errors } of people) {
-      const shown = await page.locator('body').ariaSnapshot({ timeout: 2_000 }).catch(() => 'nothing')
+      const shown = await page
+        .locator('body')
+        .ariaSnapshot({ timeout: 2_000 })
+        .catch(() => 'nothing')
       console.log(`${name}'s page shows:\n${shown.slice(-3_000)}\n${errors.join('\n')}`)
     }
     console.log(`The nodes logged:\n${cluster.log().slice(-2_000)}`)
     throw error
   }
-  for (const { name, errors } of people) assert.deepEqual(errors, [], `${name}'s browser logged errors: ${errors}`)
+  for (const { name, errors } of people)
+    assert.deepEqual(errors, [], `${name}'s browser logged errors: ${errors}`)
 }
 
 async function cleanUp() {
@@ -192,7 +225,11 @@ function assertDistinctUsers() {
   const owners = new Map()
   for (const { name, run } of scenarios) {
     for (const [, user] of String(run).matchAll(/(?<![.\w])(?:join|peer|account)\('([^']+)'/g)) {
-      assert.equal(owners.get(user) ?? name, name, `"${name}" needs another name for ${user}, a user of "${owners.get(user)}"`)
+      assert.equal(
+        owners.get(user) ?? name,
+        name,
+        `"${name}" needs another name for ${user}, a user of "${owners.get(user)}"`,
+      )
       owners.set(user, name)
     }
   }

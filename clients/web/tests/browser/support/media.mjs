@@ -4,13 +4,25 @@ import { until } from './until.mjs'
 
 /** Seeks, and waits until playback has passed that position. `element` is a locator. */
 export async function playFrom(element, seconds) {
-  await until('the metadata is loaded', () => element.evaluate((media) => media.readyState > 0 && Number.isFinite(media.duration)))
-  await element.evaluate((media, seconds) => { media.currentTime = seconds; media.play().catch(() => {}) }, seconds)
-  await until(`it plays from ${seconds} s`, () => element.evaluate((media, seconds) => {
-    // Firefox reports an error on a machine without sound output, and goes on playing.
-    const hasFailed = media.error && !media.error.message.includes('OnMediaSinkAudioError')
-    return !hasFailed && !media.seeking && media.currentTime > seconds + 0.1 && media.currentTime < seconds + 25
-  }, seconds))
+  await until('the metadata is loaded', () =>
+    element.evaluate((media) => media.readyState > 0 && Number.isFinite(media.duration)),
+  )
+  await element.evaluate((media, seconds) => {
+    media.currentTime = seconds
+    media.play().catch(() => {})
+  }, seconds)
+  await until(`it plays from ${seconds} s`, () =>
+    element.evaluate((media, seconds) => {
+      // Firefox reports an error on a machine without sound output, and goes on playing.
+      const hasFailed = media.error && !media.error.message.includes('OnMediaSinkAudioError')
+      return (
+        !hasFailed &&
+        !media.seeking &&
+        media.currentTime > seconds + 0.1 &&
+        media.currentTime < seconds + 25
+      )
+    }, seconds),
+  )
 }
 
 /** Records the page's object URLs from now on. Returns a function that lists the type of each unreleased one. */
@@ -23,28 +35,45 @@ export async function watchObjectUrls(page) {
       open.set(url, blob.type)
       return url
     }
-    URL.revokeObjectURL = (url) => { open.delete(url); revokeObjectURL(url) }
+    URL.revokeObjectURL = (url) => {
+      open.delete(url)
+      revokeObjectURL(url)
+    }
   })
   return () => page.evaluate(() => [...globalThis.openUrls.values()])
 }
 
 /** Pastes or drops files, given as for `setInputFiles`, on an element. `type` is that of the event. */
 export function transferFiles(element, type, files) {
-  const encoded = files.map(({ buffer, ...file }) => ({ ...file, bytes: buffer.toString('base64') }))
-  return element.evaluate((target, [type, files]) => {
-    const data = new DataTransfer()
-    for (const { name, mimeType, bytes } of files) {
-      data.items.add(new File([Uint8Array.from(atob(bytes), (letter) => letter.charCodeAt(0))], name, { type: mimeType }))
-    }
-    const init = { bubbles: true, cancelable: true, clipboardData: data, dataTransfer: data }
-    target.dispatchEvent(type === 'paste' ? new ClipboardEvent(type, init) : new DragEvent(type, init))
-  }, [type, encoded])
+  const encoded = files.map(({ buffer, ...file }) => ({
+    ...file,
+    bytes: buffer.toString('base64'),
+  }))
+  return element.evaluate(
+    (target, [type, files]) => {
+      const data = new DataTransfer()
+      for (const { name, mimeType, bytes } of files) {
+        data.items.add(
+          new File([Uint8Array.from(atob(bytes), (letter) => letter.charCodeAt(0))], name, {
+            type: mimeType,
+          }),
+        )
+      }
+      const init = { bubbles: true, cancelable: true, clipboardData: data, dataTransfer: data }
+      target.dispatchEvent(
+        type === 'paste' ? new ClipboardEvent(type, init) : new DragEvent(type, init),
+      )
+    },
+    [type, encoded],
+  )
 }
 
 /** Holds the page's requests that `matches` accepts, until the returned function is called. */
 export async function holdRequests(page, pattern, matches = () => true) {
   let release
-  const released = new Promise((resolve) => { release = resolve })
+  const released = new Promise((resolve) => {
+    release = resolve
+  })
   await page.route(pattern, async (route) => {
     if (matches(route.request())) await released
     await route.fallback()

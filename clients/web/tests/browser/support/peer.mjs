@@ -10,14 +10,18 @@ const toPeer = (to) => (typeof to === 'string' ? { kind: 'direct', name: to } : 
 export async function connectPeer(cluster, name) {
   const token = () => cluster.backend.createSession(name, { deviceName: 'Node.js' })
   const client = await createClient({ url: cluster.urls[0], ca: cluster.ca, userId: name, token })
-  const messages = async (to) => (await client.timeline(toPeer(to), { pageSize: 500 }).load()).messages
+  const messages = async (to) =>
+    (await client.timeline(toPeer(to), { pageSize: 500 }).load()).messages
   return {
-    name, client, messages,
+    name,
+    client,
+    messages,
     /** The SDK's backend client, acting as this user. */
     rest: cluster.backend.asUser(name),
     /** Resolves with the stored message. */
     send: (to, text, options) => client.send(toPeer(to), text, options),
-    texts: async (to) => (await messages(to)).filter(({ deleted }) => !deleted).map(({ text }) => text),
+    texts: async (to) =>
+      (await messages(to)).filter(({ deleted }) => !deleted).map(({ text }) => text),
     /** Waits for a message that has this text or satisfies this predicate, and returns it. */
     sees(to, expected) {
       const matches = typeof expected === 'string' ? ({ text }) => text === expected : expected

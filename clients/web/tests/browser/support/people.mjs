@@ -18,12 +18,24 @@ export const passwordOf = (name) => `${name} has a long password`
  * reach every node. `serviceWorker` lets the app install its own. Other options go to Playwright's
  * `newContext`, such as `permissions` and `locale`.
  */
-export async function openApp(browser, url, name, { udp = false, trusts = false, serviceWorker = false, ...options } = {}) {
+export async function openApp(
+  browser,
+  url,
+  name,
+  { udp = false, trusts = false, serviceWorker = false, ...options } = {},
+) {
   const context = await browser.newContext({
-    viewport: DESKTOP, reducedMotion: 'reduce', ignoreHTTPSErrors: trusts, serviceWorkers: serviceWorker ? 'allow' : 'block', ...options,
+    viewport: DESKTOP,
+    reducedMotion: 'reduce',
+    ignoreHTTPSErrors: trusts,
+    serviceWorkers: serviceWorker ? 'allow' : 'block',
+    ...options,
   })
   context.setDefaultTimeout(TIMEOUT_MS)
-  if (!udp) await context.addInitScript(() => { delete globalThis.WebTransport })
+  if (!udp)
+    await context.addInitScript(() => {
+      delete globalThis.WebTransport
+    })
   const person = new Person(name, url, context, await context.newPage())
   await person.page.goto(url)
   return person
@@ -40,23 +52,38 @@ export class Person {
   }
 
   #listen(page) {
-    page.on('pageerror', (error) => { if (!String(error).includes(SCREENSHOT_STYLE)) this.errors.push(String(error)) })
-    page.on('console', (line) => { if (/Content Security Policy|synod:/.test(line.text())) this.errors.push(line.text()) })
+    page.on('pageerror', (error) => {
+      if (!String(error).includes(SCREENSHOT_STYLE)) this.errors.push(String(error))
+    })
+    page.on('console', (line) => {
+      if (/Content Security Policy|synod:/.test(line.text())) this.errors.push(line.text())
+    })
   }
 
   /** Submits the sign-in form from a script, which is cheaper than typing, and waits for the app. */
   async signIn(password = passwordOf(this.name)) {
-    await this.page.locator('form:has([name=username])').evaluate((form, values) => {
-      for (const [name, value] of Object.entries(values)) {
-        Object.assign(form.elements[name], { value }).dispatchEvent(new Event('input', { bubbles: true }))
-      }
-      form.requestSubmit()
-    }, { username: this.name, password })
+    await this.page.locator('form:has([name=username])').evaluate(
+      (form, values) => {
+        for (const [name, value] of Object.entries(values)) {
+          Object.assign(form.elements[name], { value }).dispatchEvent(
+            new Event('input', { bubbles: true }),
+          )
+        }
+        form.requestSubmit()
+      },
+      { username: this.name, password },
+    )
     await this.page.locator('nav').first().waitFor({ state: 'attached' })
   }
 
-  async openDirect(name, page = this.page) { await page.evaluate((hash) => { location.hash = hash }, `@${name}`) }
-  async openGroup(title) { await this.page.getByRole('link', { name: title }).click() }
+  async openDirect(name, page = this.page) {
+    await page.evaluate((hash) => {
+      location.hash = hash
+    }, `@${name}`)
+  }
+  async openGroup(title) {
+    await this.page.getByRole('link', { name: title }).click()
+  }
 
   /** Chooses users by id in the people picker of the open dialog. */
   async pick(...names) {
@@ -79,15 +106,24 @@ export class Person {
     await this.sees(text)
   }
 
-  message(text, page = this.page) { return page.getByRole('article').filter({ hasText: text }) }
-  async sees(text, page = this.page) { await this.message(text, page).first().waitFor() }
+  message(text, page = this.page) {
+    return page.getByRole('article').filter({ hasText: text })
+  }
+  async sees(text, page = this.page) {
+    await this.message(text, page).first().waitFor()
+  }
   /** Waits until an own message has reached at least this state. */
   async seesState(text, state, page = this.page) {
     const from = PROGRESS.indexOf(state)
     const states = from < 0 ? [state] : PROGRESS.slice(from)
-    await page.locator(states.map((one) => `article[data-state="${one}"]`).join()).filter({ hasText: text }).waitFor()
+    await page
+      .locator(states.map((one) => `article[data-state="${one}"]`).join())
+      .filter({ hasText: text })
+      .waitFor()
   }
-  async texts(page = this.page) { return page.locator('article .text').allTextContents() }
+  async texts(page = this.page) {
+    return page.locator('article .text').allTextContents()
+  }
 
   /** Clicks an entry of a message's action menu, and confirms a deletion. */
   async clickAction(text, what) {
@@ -95,7 +131,8 @@ export class Person {
     await message.hover()
     await message.getByRole('button', { name: 'Actions for this message' }).click()
     await message.getByRole('button', { name: what }).first().click()
-    if (what === 'Delete for everybody') await this.page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click()
+    if (what === 'Delete for everybody')
+      await this.page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click()
   }
 
   /** Adds a user to the group whose member list is open. */
@@ -109,9 +146,15 @@ export class Person {
 
   /** Enables encryption in the open conversation, unless it is already on. */
   async enableEncryption() {
-    await this.page.locator('section > header').getByRole('button', { name: /^Encrypt/ }).click()
+    await this.page
+      .locator('section > header')
+      .getByRole('button', { name: /^Encrypt/ })
+      .click()
     const sheet = this.page.getByRole('dialog')
-    const [done, begin] = [sheet.getByRole('heading', { name: 'Encrypted', exact: true }), sheet.getByRole('button', { name: 'Encrypt it' })]
+    const [done, begin] = [
+      sheet.getByRole('heading', { name: 'Encrypted', exact: true }),
+      sheet.getByRole('button', { name: 'Encrypt it' }),
+    ]
     await done.or(begin).first().waitFor()
     // Another member may have been faster.
     if (await begin.isVisible()) await begin.click().catch(() => {})
@@ -129,17 +172,25 @@ export class Person {
 
   /** Searches, retrying until the message is found. Returns the result's locator. */
   async search(words, message) {
-    const [search, found] = [this.page.getByRole('searchbox'), this.page.getByRole('navigation').getByRole('button', { name: message })]
+    const [search, found] = [
+      this.page.getByRole('searchbox'),
+      this.page.getByRole('navigation').getByRole('button', { name: message }),
+    ]
     await until(`${this.name} finds ${words}`, async () => {
       await search.fill('')
       await search.fill(words)
-      return found.waitFor({ timeout: SEARCH_TIMEOUT_MS }).then(() => true, () => false)
+      return found.waitFor({ timeout: SEARCH_TIMEOUT_MS }).then(
+        () => true,
+        () => false,
+      )
     })
     return found
   }
 
   /** Downloads an attachment and returns its text. */
-  download(name) { return readDownload(this.page, () => this.page.getByRole('button', { name }).click()) }
+  download(name) {
+    return readDownload(this.page, () => this.page.getByRole('button', { name }).click())
+  }
 
   /** Presses Tab until an element with this name has the focus. */
   async tabsTo(name, key = 'Tab') {
@@ -156,11 +207,16 @@ export class Person {
 
   /** Returns this user's current access token. */
   accessToken() {
-    return this.page.evaluate(() => new Promise((resolve) => {
-      indexedDB.open('synod').onsuccess = (event) => {
-        event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (found) => resolve(found.target.result.access)
-      }
-    }))
+    return this.page.evaluate(
+      () =>
+        new Promise((resolve) => {
+          indexedDB.open('synod').onsuccess = (event) => {
+            event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (
+              found,
+            ) => resolve(found.target.result.access)
+          }
+        }),
+    )
   }
 
   /** Returns the transport that the app reports. */
@@ -176,7 +232,7 @@ export class Person {
    */
   async ensureTransport(transport) {
     await until(`${this.name} is connected by ${transport}`, async () => {
-      if (await this.transport() === transport) return true
+      if ((await this.transport()) === transport) return true
       await this.page.reload()
       return false
     })

@@ -10,7 +10,13 @@ import tls from 'node:tls'
 import { fileURLToPath } from 'node:url'
 
 const DIST = fileURLToPath(new URL('../../../dist/', import.meta.url))
-const TYPES = { '.html': 'text/html; charset=utf-8', '.js': 'text/javascript', '.css': 'text/css', '.svg': 'image/svg+xml', '.webmanifest': 'application/manifest+json' }
+const TYPES = {
+  '.html': 'text/html; charset=utf-8',
+  '.js': 'text/javascript',
+  '.css': 'text/css',
+  '.svg': 'image/svg+xml',
+  '.webmanifest': 'application/manifest+json',
+}
 /** Allows for a TLS handshake on a busy machine. A dead node refuses immediately. */
 const CONNECT_TIMEOUT_MS = 5_000
 /** The proxy closes an idle connection before the node does, so that no request races with that. */
@@ -31,9 +37,23 @@ export async function startProxy(ports) {
   const connectToNode = async () => {
     for (let turn = 0; turn < ports.length; turn += 1) {
       const at = (first + turn) % ports.length
-      const socket = tls.connect({ host: '127.0.0.1', port: ports[at], rejectUnauthorized: false, ALPNProtocols: ['http/1.1'] })
-      const open = await Promise.race([once(socket, 'secureConnect').then(() => true, () => false), new Promise((resolve) => setTimeout(resolve, CONNECT_TIMEOUT_MS, false).unref())])
-      if (open) { first = at; return socket.setNoDelay() }
+      const socket = tls.connect({
+        host: '127.0.0.1',
+        port: ports[at],
+        rejectUnauthorized: false,
+        ALPNProtocols: ['http/1.1'],
+      })
+      const open = await Promise.race([
+        once(socket, 'secureConnect').then(
+          () => true,
+          () => false,
+        ),
+        new Promise((resolve) => setTimeout(resolve, CONNECT_TIMEOUT_MS, false).unref()),
+      ])
+      if (open) {
+        first = at
+        return socket.setNoDelay()
+      }
       socket.destroy()
     }
     throw new Error('no node is alive')
@@ -41,7 +61,9 @@ export async function startProxy(ports) {
 
   /** Keeps connections to the nodes open, which saves a TLS handshake for each request. */
   const agent = new http.Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS })
-  agent.createConnection = (_, done) => { connectToNode().then((socket) => done(null, socket), done) }
+  agent.createConnection = (_, done) => {
+    connectToNode().then((socket) => done(null, socket), done)
+  }
 
   const server = http.createServer(async (request, response) => {
     try {
@@ -49,12 +71,25 @@ export async function startProxy(ports) {
       if (TYPES[extname(name)] && !name.includes('..')) {
         const bytes = await readFile(join(DIST, name))
         const caching = name.startsWith('assets/') ? 'max-age=3600, immutable' : 'no-cache'
-        return response.writeHead(200, { 'content-type': TYPES[extname(name)], 'cache-control': caching }).end(bytes)
+        return response
+          .writeHead(200, { 'content-type': TYPES[extname(name)], 'cache-control': caching })
+          .end(bytes)
       }
-      const passed = http.request({ agent, path: request.url, method: request.method, headers: request.headers })
-      passed.on('response', (reply) => pipeline(reply, response.writeHead(reply.statusCode, reply.headers), () => {}))
-      passed.on('error', () => (response.headersSent ? response.destroy() : response.writeHead(502).end()))
-      response.on('close', () => { if (!response.writableFinished) passed.destroy() })
+      const passed = http.request({
+        agent,
+        path: request.url,
+        method: request.method,
+        headers: request.headers,
+      })
+      passed.on('response', (reply) =>
+        pipeline(reply, response.writeHead(reply.statusCode, reply.headers), () => {}),
+      )
+      passed.on('error', () =>
+        response.headersSent ? response.destroy() : response.writeHead(502).end(),
+      )
+      response.on('close', () => {
+        if (!response.writableFinished) passed.destroy()
+      })
       request.pipe(passed)
     } catch {
       response.writeHead(502).end()
@@ -72,13 +107,18 @@ export async function startProxy(ports) {
       const node = await connectToNode()
       // The client left, and `close` will not fire again.
       if (client.destroyed) return node.destroy()
-      const headers = request.rawHeaders.flatMap((name, at, all) => (at % 2 === 0 ? [`${name}: ${all[at + 1]}`] : []))
+      const headers = request.rawHeaders.flatMap((name, at, all) =>
+        at % 2 === 0 ? [`${name}: ${all[at + 1]}`] : [],
+      )
       node.write(`${request.method} ${request.url} HTTP/1.1\r\n${headers.join('\r\n')}\r\n\r\n`)
       node.write(head)
       node.on('error', () => client.destroy())
       // After a clean end, the client's own end must still be read for its socket to close.
       node.on('close', () => (node.readableEnded ? client.unpipe().resume() : client.destroy()))
-      client.on('close', () => { proxy.connections -= 1; node.destroy() })
+      client.on('close', () => {
+        proxy.connections -= 1
+        node.destroy()
+      })
       proxy.connections += 1
       node.pipe(client).pipe(node)
     } catch {
@@ -91,9 +131,20 @@ export async function startProxy(ports) {
     url: `http://localhost:${server.address().port}/`,
     /** The node that gets the next connection. */
     node: () => first + 1,
-    cut() { up = false; for (const socket of sockets) socket.destroy() },
-    restore() { up = true },
-    dropConnections() { for (const socket of sockets) socket.destroy() },
-    stop() { for (const socket of sockets) socket.destroy(); agent.destroy(); server.close() },
+    cut() {
+      up = false
+      for (const socket of sockets) socket.destroy()
+    },
+    restore() {
+      up = true
+    },
+    dropConnections() {
+      for (const socket of sockets) socket.destroy()
+    },
+    stop() {
+      for (const socket of sockets) socket.destroy()
+      agent.destroy()
+      server.close()
+    },
   })
 }

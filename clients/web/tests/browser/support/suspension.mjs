@@ -19,34 +19,44 @@ export async function watchTransactions({ context, page }) {
 
 /** Waits until a watched page has an unfinished transaction. */
 export function waitForTransaction(page) {
-  return until('the page uses its store', () => page.evaluate(() => globalThis.openTransactions.size > 0))
+  return until('the page uses its store', () =>
+    page.evaluate(() => globalThis.openTransactions.size > 0),
+  )
 }
 
 /** Returns whether the page holds the leader's lock. */
 export function isLeader(page) {
-  return page.evaluate(() => navigator.locks.request('test', async () => {
-    const { held } = await navigator.locks.query()
-    const holder = (name) => held.find((lock) => lock.name === name)?.clientId
-    return holder('synod-link') === holder('test')
-  }))
+  return page.evaluate(() =>
+    navigator.locks.request('test', async () => {
+      const { held } = await navigator.locks.query()
+      const holder = (name) => held.find((lock) => lock.name === name)?.clientId
+      return holder('synod-link') === holder('test')
+    }),
+  )
 }
 
 /** Makes the transactions of all tabs wait, until the returned function is called. */
 export async function blockStore(page) {
-  await page.evaluate(() => new Promise((resolve) => {
-    indexedDB.open('synod').onsuccess = ({ target: { result: db } }) => {
-      const meta = db.transaction('meta', 'readwrite').objectStore('meta')
-      const keepAlive = () => {
-        meta.count().onsuccess = () => {
-          resolve()
-          if (globalThis.isStoreBlocked) keepAlive()
+  await page.evaluate(
+    () =>
+      new Promise((resolve) => {
+        indexedDB.open('synod').onsuccess = ({ target: { result: db } }) => {
+          const meta = db.transaction('meta', 'readwrite').objectStore('meta')
+          const keepAlive = () => {
+            meta.count().onsuccess = () => {
+              resolve()
+              if (globalThis.isStoreBlocked) keepAlive()
+            }
+          }
+          globalThis.isStoreBlocked = true
+          keepAlive()
         }
-      }
-      globalThis.isStoreBlocked = true
-      keepAlive()
-    }
-  }))
-  return () => page.evaluate(() => { globalThis.isStoreBlocked = false })
+      }),
+  )
+  return () =>
+    page.evaluate(() => {
+      globalThis.isStoreBlocked = false
+    })
 }
 
 /** Freezes a page as the browser does to save power. Returns a function that resumes it. */
@@ -55,7 +65,9 @@ export async function freeze(page) {
   const session = page._connection.toImpl(page).delegate._mainFrameSession._client
   await page.evaluate(() => {
     globalThis.isFrozen = false
-    document.onfreeze = () => { globalThis.isFrozen = true }
+    document.onfreeze = () => {
+      globalThis.isFrozen = true
+    }
   })
   await session.send('Emulation.setFocusEmulationEnabled', { enabled: false })
   await session.send('Page.setWebLifecycleState', { state: 'frozen' })
@@ -74,7 +86,9 @@ export async function halt(page) {
   const session = await page.context().newCDPSession(page)
   await session.send('Debugger.enable')
   let isPaused = false
-  session.once('Debugger.paused', () => { isPaused = true })
+  session.once('Debugger.paused', () => {
+    isPaused = true
+  })
   const pauseWhenIdle = () => {
     const timer = setInterval(() => {
       if (globalThis.openTransactions.size > 0) return

@@ -5,9 +5,14 @@ export const TIMEOUT_MS = 20_000
 
 /** Polls until `condition` gives a truthy value, and returns it. `what` is a text or gives one. */
 export async function until(what, condition, timeoutMs = TIMEOUT_MS, intervalMs = 50) {
-  for (const end = Date.now() + timeoutMs; ; await new Promise((resolve) => setTimeout(resolve, intervalMs))) {
+  for (
+    const end = Date.now() + timeoutMs;
+    ;
+    await new Promise((resolve) => setTimeout(resolve, intervalMs))
+  ) {
     const result = await condition()
     if (result) return result
-    if (Date.now() > end) throw new Error(`timed out waiting until: ${typeof what === 'function' ? what() : what}`)
+    if (Date.now() > end)
+      throw new Error(`timed out waiting until: ${typeof what === 'function' ? what() : what}`)
   }
 }
