@@ -52,10 +52,8 @@ async function work({ node, name }) {
     if (!response.ok) throw new Error(`${method} ${path}: ${response.status}`)
     return response
   }
-  const [json, user] = [
-    { 'content-type': 'application/json' },
-    JSON.stringify({ userId: name, password: 'a long password' }),
-  ]
+  const json = { 'content-type': 'application/json' }
+  const user = JSON.stringify({ userId: name, password: 'a long password' })
   await request('POST', '/v1/users', json, user)
   const { accessToken } = await (await request('POST', '/v1/sessions', json, user)).json()
   const authorization = `Bearer ${accessToken}`
@@ -99,10 +97,8 @@ for (const [from, address] of [
   ['an application', () => APPLICATION],
 ]) {
   test(`two users chat from pages that come from ${from}`, async () => {
-    const [ann, ben] = [
-      await createUser(`ann-${from.length}`, 0),
-      await createUser(`ben-${from.length}`, 1),
-    ]
+    const ann = await createUser(`ann-${from.length}`, 0)
+    const ben = await createUser(`ben-${from.length}`, 1)
     const payload = { receiverId: ben.name, messageId: 'm1', messageText: 'hello, <b>Ben</b>' }
     const response = await visit(address(nodes[0]), { node: nodes[0], token: ann.token, payload })
     assert.deepEqual([response.receivedServer, response.sequence], [true, 1])

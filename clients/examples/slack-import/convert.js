@@ -54,7 +54,8 @@ function plainText(text) {
   const entities = { '&amp;': '&', '&lt;': '<', '&gt;': '>' }
   return text.replace(/<([^<>|]+)(?:\|([^<>]*))?>|&(?:amp|lt|gt);/g, (match, target, label) => {
     if (!target) return entities[match]
-    const [id, shown] = [target.slice(1), label && plainText(label)]
+    const id = target.slice(1)
+    const shown = label && plainText(label)
     if (target[0] === '@') return `@${names.get(id) ?? (shown || id)}`
     if (target[0] === '#') return `#${shown || (channelNames.get(id) ?? id)}`
     if (target[0] === '!') return shown || `@${id}`
@@ -95,7 +96,8 @@ async function convertMessages(folder, to) {
       user_profile: profile,
       bot_profile: app,
     } = message
-    const [senderId, text] = [user ?? bot, messageText(message)]
+    const senderId = user ?? bot
+    const text = messageText(message)
     const address = senderId && to(senderId)
     if (written.has(ts)) continue
     if (!address || !text) {

@@ -181,15 +181,16 @@ export class Client {
     })
     this.#push = new PushSubscriber(this.#rest)
     this.files = new Files(this.#rest, this.#store)
-    const client = this
+    const getUserId = () => this.userId
+    const isClosed = () => this.#closing !== undefined
     this.#source = {
       store: this.#store,
       activity: this.#activity,
       get userId() {
-        return client.userId
+        return getUserId()
       },
       get isClosed() {
-        return client.#closing !== undefined
+        return isClosed()
       },
       onChange: (listener) => {
         this.#changeListeners.add(listener)
@@ -528,7 +529,8 @@ export class Client {
     to: Peer,
     { custom, messageId = generateId(), signal }: ForwardOptions = {},
   ): Promise<string> {
-    const [conversation, me] = [this.conversationId(to), this.#requireUser()]
+    const conversation = this.conversationId(to)
+    const me = this.#requireUser()
     if (typeof messageId !== 'string' || !messageId)
       throw invalid('messageId', 'must be a string that is not empty')
     const target = await this.#store.conversation(conversation)
@@ -556,7 +558,9 @@ export class Client {
   ): Promise<Message> {
     const id = this.conversationId(to)
     const messageId = options.messageId ?? generateId()
-    let [text, shown, isDone] = ['', '', false]
+    let text = ''
+    let shown = ''
+    let isDone = false
     let posting: Promise<void> | undefined
     const post = async () => {
       while (!isDone && shown !== text) {
@@ -959,7 +963,8 @@ export class Client {
       members,
       custom,
     })
-    const [peer, memberCount] = [group(groupId), members.length + 1]
+    const peer = group(groupId)
+    const memberCount = members.length + 1
     await this.#store.addGroup({
       ...newConversation(conversationId, peer),
       kind,

@@ -32,12 +32,10 @@ class Attempt {
 }
 
 test('the next attempt starts after a failure or the head start, and late ones are closed', async () => {
-  const [slow, broken, quick, spare] = [
-    new Attempt(5_000),
-    new Attempt(100, false),
-    new Attempt(10),
-    new Attempt(0),
-  ]
+  const slow = new Attempt(5_000)
+  const broken = new Attempt(100, false)
+  const quick = new Attempt(10)
+  const spare = new Attempt(0)
   const opened = raceStaggered([slow.start, broken.start, quick.start, spare.start], 1_000)
   await vi.advanceTimersByTimeAsync(10_000)
   expect(await opened).toBe(quick)

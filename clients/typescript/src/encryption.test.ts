@@ -106,7 +106,8 @@ test('a new device is announced to the others, and reports earlier messages as u
 describe('key backup', () => {
   test('a new device restores history, edits and verifications, but nothing deleted or damaged', async () => {
     const { anna, ben } = await start()
-    const [edited, deleted] = [await send(anna, 'draft'), await send(anna, 'regretted')]
+    const edited = await send(anna, 'draft')
+    const deleted = await send(anna, 'regretted')
     await anna.edit(edited, 'final')
     await anna.react(deleted, '👎')
     await anna.verify(peerOf(anna), (await anna.safetyNumber(peerOf(anna)))!)

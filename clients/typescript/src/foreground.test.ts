@@ -53,7 +53,8 @@ function hiddenLeader(): (isBackground: boolean) => Promise<void> {
 test('the connection is in the background only while every tab is', async () => {
   const becomes = hiddenLeader()
   await becomes(true)
-  const [one, other] = [openTab('shared'), openTab('shared')]
+  const one = openTab('shared')
+  const other = openTab('shared')
   await becomes(false)
   one.setBackground(true)
   await vi.waitFor(() => expect(locks.size).toBe(1))

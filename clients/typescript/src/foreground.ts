@@ -89,7 +89,8 @@ export class Foreground {
 
   #check(): void {
     this.#checking?.abort()
-    const [listener, prefix] = [this.#listener, this.#prefix]
+    const listener = this.#listener
+    const prefix = this.#prefix
     if (!listener) return
     if (prefix === undefined || !this.#isBackground) return listener(this.#isBackground)
     const { signal } = (this.#checking = new AbortController())

@@ -6,7 +6,8 @@ import { direct } from './ids.js'
 import { newConversation, type Conversation, type Message } from './records.js'
 import { encode } from './wire.js'
 
-const [ASSET, KEY] = ['1f'.repeat(16), 'ab'.repeat(32)]
+const ASSET = '1f'.repeat(16)
+const KEY = 'ab'.repeat(32)
 const PATH = `/v1.0/asset/${ASSET}`
 const plain: Message = {
   conversation: '0a'.repeat(16),

@@ -44,7 +44,8 @@ export class HiddenRuns {
 
   /** @internal Forgets the runs that a delivery may have decrypted, or all after a rewritten history. Returns whether there were any. */
   invalidate({ announced = 0, last }: Conversation): boolean {
-    const [count, from] = [this.skipped.length, this.#delivered]
+    const count = this.skipped.length
+    const from = this.#delivered
     if (announced < from || last < this.#last) this.skipped = []
     else if (announced > from)
       this.skipped = this.skipped.filter((range) => range.last <= from || range.first > announced)
@@ -79,10 +80,8 @@ export class HiddenRuns {
   }
 
   #add(first: number, last: number): void {
-    const [before, after] = [
-      this.skipped.filter((range) => range.last < first),
-      this.skipped.filter((range) => range.first > last),
-    ]
+    const before = this.skipped.filter((range) => range.last < first)
+    const after = this.skipped.filter((range) => range.first > last)
     const merged = this.skipped.slice(before.length, this.skipped.length - after.length)
     this.skipped = [
       ...before,
@@ -98,7 +97,8 @@ export class HiddenRuns {
 /** Follows a run from `seq` through the stored messages, and returns the furthest one that it reached. */
 async function findEnd(source: RunSource, seq: number, direction: 1 | -1): Promise<number> {
   for (let chunks = 0; chunks < CHUNKS_MAX; chunks += 1) {
-    const [start, chunk] = [seq, await source.chunk(direction < 0 ? seq : seq + CHUNK_ROWS + 1)]
+    const start = seq
+    const chunk = await source.chunk(direction < 0 ? seq : seq + CHUNK_ROWS + 1)
     for (const message of direction < 0 ? chunk : chunk.toReversed())
       if (message.seq === seq + direction && source.isHidden(message)) seq = message.seq
     if (Math.abs(seq - start) < CHUNK_ROWS) break

@@ -100,10 +100,8 @@ describe('retention', () => {
 
   test('the list is fetched only for a group that has messages to expire, at the interval of its period', async () => {
     vi.useFakeTimers()
-    const [empty, direct] = [
-      listed({ retention: 1, first: 5, last: 4 }),
-      listed({ retention: 1, last: 4, peer: { kind: 'direct', name: 'bob' } }),
-    ]
+    const empty = listed({ retention: 1, first: 5, last: 4 })
+    const direct = listed({ retention: 1, last: 4, peer: { kind: 'direct', name: 'bob' } })
     const rows = [empty, direct, listed({ retention: 3_600, last: 1 })]
     const fetchList = vi.fn(() => timer.onListFetched(rows))
     const timer: ExpiryTimer = new ExpiryTimer(async () => rows, fetchList)

@@ -35,7 +35,8 @@ export async function preloadFor(
   messages: Message[],
 ): Promise<void> {
   const seqs = messages.map(({ seq }) => seq)
-  const [from, to] = [Math.min(...seqs), Math.max(...seqs) + 1]
+  const from = Math.min(...seqs)
+  const to = Math.max(...seqs) + 1
   const queueKey = (seq: number) => `put ${messageEntryId({ conversation, seq })}`
   const encrypted = !messages.some(({ encryption }) => encryption)
     ? []

@@ -26,7 +26,8 @@ function setUp() {
       return { registrations: [...cluster.rows], applicationServerKey: cluster.key }
     if (method === 'DELETE')
       return void (cluster.rows = cluster.rows.filter(({ id }) => path !== `/v1/push/${id}`))
-    const [deviceId, { endpoint }] = [cluster.session.device, body]
+    const deviceId = cluster.session.device
+    const { endpoint } = body
     const row = cluster.rows.find(
       (other) => other.endpoint === endpoint && other.deviceId === deviceId,
     ) ?? { id: `r${++cluster.lastId}`, kind: 'webpush', deviceId, endpoint }

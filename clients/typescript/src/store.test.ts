@@ -457,10 +457,8 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   })
 
   test('a redelivered change does not undo a later one in a page', async () => {
-    const [added, removed] = [
-      change(1, { kind: 'reacted', seq: 1, text: '+1' }),
-      change(2, { kind: 'reacted', seq: 1, text: '' }),
-    ]
+    const added = change(1, { kind: 'reacted', seq: 1, text: '+1' })
+    const removed = change(2, { kind: 'reacted', seq: 1, text: '' })
     await record(
       { type: 'messages', messages: [message(2)] },
       { type: 'changes', changes: [added, removed, added] },

@@ -745,10 +745,8 @@ async function applyStatus(
 ): Promise<void> {
   const row = await tx.conversations.get(entry.conversation)
   if (!row) return
-  const [delivered, read] = [
-    Math.max(row.deliveredToAll, entry.delivered),
-    Math.max(row.readByAll, entry.read),
-  ]
+  const delivered = Math.max(row.deliveredToAll, entry.delivered)
+  const read = Math.max(row.readByAll, entry.read)
   // The ranges belong to their read cursor, so those of a late status are out of date.
   const unreadable = entry.read === read ? entry.unreadable : (row.unreadable ?? [])
   if (
@@ -1044,10 +1042,8 @@ async function applyStored(
   if (!sent) return
   await tx.outbox.delete(entry.id)
   // A copy of the message, or only its changes, can arrive before its acknowledgement.
-  const [original, copy] = [
-    toStoredMessage(sent, me, entry.seq, entry.at),
-    await tx.messages.get(numbered(sent.conversation, entry.seq)),
-  ]
+  const original = toStoredMessage(sent, me, entry.seq, entry.at)
+  const copy = await tx.messages.get(numbered(sent.conversation, entry.seq))
   const message = copy
     ? { ...original, reactions: copy.reactions }
     : await withEarlyChanges(tx, original)

@@ -19,7 +19,8 @@ export async function indexReply(
   old: Message | undefined,
   now: Message,
 ): Promise<void> {
-  const [from, to] = [rootOf(old), rootOf(now)]
+  const from = rootOf(old)
+  const to = rootOf(now)
   if (from === to) return
   if (from)
     await updateThread(tx, now.conversation, from, (replies) =>

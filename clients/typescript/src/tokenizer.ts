@@ -6,6 +6,7 @@ const PREFIX_CHARS_MIN = 2
 
 /** Accents, Hebrew, Arabic and Syriac vowel points, nuktas, the tatweel, and invisible characters. */
 const IGNORED = new RegExp(
+  // eslint-disable-next-line no-misleading-character-class -- Each mark is matched by itself.
   '[\\u0300-\\u036f\\u0483-\\u0487\\u0591-\\u05bd\\u05bf\\u05c1\\u05c2\\u05c4\\u05c5\\u05c7\\u0610-\\u061a\\u0640' +
     '\\u064b-\\u065f\\u0670\\u06d6-\\u06dc\\u06df-\\u06e4\\u0711\\u0730-\\u074a\\u093c\\u09bc\\u0a3c\\u0abc\\u0b3c\\u0c3c\\u0cbc' +
     '\\u1ab0-\\u1aff\\u1dc0-\\u1dff\\u20d0-\\u20ff\\ufe20-\\ufe2f\\p{Me}\\p{Default_Ignorable_Code_Point}]',

@@ -280,14 +280,12 @@ export function encodeBody(message: OutgoingMessage): Uint8Array {
 
 function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undefined {
   if (files.length === 0) return undefined
-  return files
-    .slice(0, ATTACHMENTS_MAX)
-    .map(({ asset, name, mediaType, size }) => ({
-      asset: toHex(asset),
-      name,
-      type: mediaType,
-      size: Number(size),
-    }))
+  return files.slice(0, ATTACHMENTS_MAX).map(({ asset, name, mediaType, size }) => ({
+    asset: toHex(asset),
+    name,
+    type: mediaType,
+    size: Number(size),
+  }))
 }
 
 /** @internal Ignores `system`, which the cluster cannot check inside a ciphertext. */

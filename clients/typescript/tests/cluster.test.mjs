@@ -30,7 +30,9 @@ const EVENTS = [
 ]
 const issuer = generateKeyPairSync('ed25519')
 const clients = []
-let directory, node, synod
+let directory
+let node
+let synod
 
 function jwt(claims, seconds) {
   const now = Math.floor(Date.now() / 1_000)
@@ -106,8 +108,10 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('events say what changed, and timelines show it', async () => {
-    const [ann, ben] = [await connect('auth0|ann'), await connect(`b/${'e'.repeat(251)}%n`)]
-    const [toAnn, toBen] = [direct(ann.userId), direct(ben.userId)]
+    const ann = await connect('auth0|ann')
+    const ben = await connect(`b/${'e'.repeat(251)}%n`)
+    const toAnn = direct(ann.userId)
+    const toBen = direct(ben.userId)
     const sent = await ann.send(toBen, 'hello', {
       custom: { order: 7 },
       files: [new File(['bytes'], 'a.txt', { type: 'text/plain' })],
@@ -176,7 +180,8 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('a channel member reads and reacts, and posts only as an admin', async () => {
-    const [max, nia] = [await connect('max'), await connect('nia')]
+    const max = await connect('max')
+    const nia = await connect('nia')
     const news = await max.createChannel('News')
     const first = await max.send(news, 'before nia joined')
     await max.addMembers(news.name, ['nia'])
@@ -219,7 +224,8 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('blocks, mutes, reports and suspensions take effect, with typed errors', async () => {
-    const [cy, dee] = [await connect('cy'), await connect('dee')]
+    const cy = await connect('cy')
+    const dee = await connect('dee')
     await dee.report(await cy.send(direct('dee'), 'spam'), 'unwanted')
     assert.equal((await synod.reports().next()).value.messageText, 'spam')
     await dee.mute(direct('cy'))
@@ -247,13 +253,15 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('a stored session keeps its device and keys, and an ended one is replaced', async () => {
-    const [storage, reasons] = [memoryStorage(), []]
+    const storage = memoryStorage()
+    const reasons = []
     const token = ({ reason }) => {
       reasons.push(reason)
       return synod.createSession('eve')
     }
     await synod.putUser('eve')
-    const [first, fay] = [await connect('eve', { storage, token }), await connect('fay')]
+    const first = await connect('eve', { storage, token })
+    const fay = await connect('fay')
     await fay.send(direct('eve'), 'in the clear')
     await until('encryption is possible', () =>
       fay.encrypt(direct('eve')).then(
@@ -355,7 +363,8 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('the inbox has the unread total, pins, the archive, threads and edits of custom data', async () => {
-    const [mia, ned] = [await connect('mia'), await connect('ned')]
+    const mia = await connect('mia')
+    const ned = await connect('ned')
     const team = await mia.createGroup('Team', ['ned'])
     const root = await mia.send(team, 'root', { custom: { state: 'open' } })
     await mia.send(team, 'first reply', { thread: root.seq })
@@ -414,7 +423,8 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('posts from before joining a channel are not unread', async () => {
-    const [owner, reader] = [await connect('ola'), await connect('pat')]
+    const owner = await connect('ola')
+    const reader = await connect('pat')
     const news = await owner.createChannel('News')
     const old = [
       await owner.send(news, 'one'),
@@ -477,7 +487,9 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('the backend administers a group, and reads a report after its message is deleted', async () => {
-    const [rae] = [await connect('rae'), await synod.putUser('sam'), await synod.putUser('tom')]
+    const rae = await connect('rae')
+    await synod.putUser('sam')
+    await synod.putUser('tom')
     const { cursor } = await synod.request('get', '/v1/admin/events')
     const sam = synod.asUser('sam')
     const { groupId } = await sam.createGroup({ groupId: 'club-1', name: 'Club', members: ['rae'] })
@@ -611,7 +623,10 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
   })
 
   test('the client runs without the globals that React Native lacks, and its outbox survives being killed', async (t) => {
-    const [script, items, errors, friend] = [await bundle(), new Map(), [], await connect('wes')]
+    const script = await bundle()
+    const items = new Map()
+    const errors = []
+    const friend = await connect('wes')
     const TEXT = '\ufeffGrüße, 世界 👩🏽‍💻 100%'
     await synod.putUser('xia', { password: 'a long password' })
     async function launch(options) {

@@ -10,7 +10,9 @@ import { after, before, describe, test } from 'node:test'
 import { chromium } from 'playwright-core'
 import { PORT_BASE, REPOSITORY, run, start, startNode, TIMEOUT_MS } from './support.mjs'
 
-const [NODE_PORT, APP_PORT, WEBHOOK_PORT] = [PORT_BASE + 10, PORT_BASE + 15, PORT_BASE + 16]
+const NODE_PORT = PORT_BASE + 10
+const APP_PORT = PORT_BASE + 15
+const WEBHOOK_PORT = PORT_BASE + 16
 const SDK = join(REPOSITORY, 'clients/typescript')
 /** The Slack example is not part of that guide. cluster.test.mjs runs it. */
 const FILES = (
@@ -40,7 +42,10 @@ test('the guide has every file of the examples, word for word', async () => {
 describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
   const processes = []
   const errors = []
-  let directory, node, browser, ann
+  let directory
+  let node
+  let browser
+  let ann
 
   async function launch(example, program, args, ready, env = {}) {
     const child = start(join(directory, example), program, args, {

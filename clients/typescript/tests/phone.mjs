@@ -36,7 +36,8 @@ class PlainAbortController extends AbortController {
  * timers, sockets and writes without telling it.
  */
 export function startApp(script, items, { isOffline = false } = {}) {
-  const [timers, sockets] = [new Set(), new Set()]
+  const timers = new Set()
+  const sockets = new Set()
   let isKilled = false
   const unlessKilled =
     (call) =>

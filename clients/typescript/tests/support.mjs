@@ -25,7 +25,7 @@ export async function run(cwd, program, args, env = {}) {
       })
     ).stdout
   } catch (error) {
-    throw new Error(`${error.message}\n${error.stdout}`)
+    throw new Error(`${error.message}\n${error.stdout}`, { cause: error })
   }
 }
 

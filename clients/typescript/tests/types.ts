@@ -13,14 +13,16 @@ const client = await createClient({
 const message: Message = await client.send(direct('ben'), 'hello', { custom: { order: 1 } })
 client.on('reaction', ({ reaction }) => client.react(message, reaction))
 client.on('error', (error) => error instanceof SynodError && error.requestId?.length)
-useTimeline(direct('ben')).pending[0]?.problem?.code.length
+useTimeline(direct('ben')).pending[0]?.problem?.code.trim()
 await synod.putUser('ann', { displayName: 'Ann', custom: { plan: 'pro' } })
-;(await synod.asUser('ann').send({ receiverId: 'ben', messageText: 'hi', custom: { order: 1 } }))
-  .canonicalId.length
-;(await synod.asUser('ann').request('get', '/v1/groups/{group}', { path: { group: 'g' } })).members
-  .length
+;(
+  await synod.asUser('ann').send({ receiverId: 'ben', messageText: 'hi', custom: { order: 1 } })
+).canonicalId.trim()
+;(
+  await synod.asUser('ann').request('get', '/v1/groups/{group}', { path: { group: 'g' } })
+).members.at(0)
 for await (const event of synod.events())
-  if (event.type === 'message.created') event.data.messageText.length
+  if (event.type === 'message.created') event.data.messageText.trim()
 await synod.asUser('ann').request('post', '/asset', { body: new Uint8Array(1) })
 ;(await synod.asUser('ann').request('get', '/asset/{id}', { path: { id: 'a' } })).size.toFixed()
 await synod.import([{ type: 'user', userId: 'u1' }])

@@ -1,7 +1,7 @@
 // Tests of the translator, and checks that every page takes its texts from its catalogue.
 
 import { IntlMessageFormat } from 'intl-messageformat'
-import { parse } from 'svelte/compiler'
+import { parse, type AST } from 'svelte/compiler'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { createTranslator, type Catalogue } from './i18n'
 
@@ -19,9 +19,10 @@ const TEXT_ATTRIBUTES = ['aria-label', 'aria-description', 'title', 'placeholder
 
 /** Returns the literal words that a component shows, including those in `{a ? 'b' : 'c'}`. */
 function literalWords(source: string): string[] {
-  const shown = (node: any): string[] => {
-    if (Array.isArray(node)) return node.flatMap(shown)
-    if (typeof node !== 'object' || node === null) return []
+  const shown = (value: unknown): string[] => {
+    if (Array.isArray(value)) return value.flatMap(shown)
+    if (typeof value !== 'object' || value === null) return []
+    const node = value as AST.TemplateNode
     switch (node.type) {
       case 'Text':
         return [node.data]
@@ -36,13 +37,15 @@ function literalWords(source: string): string[] {
         return Object.values(node).flatMap(shown)
     }
   }
-  const literals = (node: any): string[] => {
+  const literals = (
+    node: AST.ExpressionTag['expression'] | { type: 'PrivateIdentifier' },
+  ): string[] => {
     switch (node.type) {
       case 'Literal':
         return typeof node.value === 'string' ? [node.value] : []
       case 'TemplateLiteral':
         return [
-          ...node.quasis.map((part: any) => part.value.cooked),
+          ...node.quasis.map((part) => part.value.cooked ?? ''),
           ...node.expressions.flatMap(literals),
         ]
       case 'ConditionalExpression':
@@ -63,10 +66,12 @@ function literalWords(source: string): string[] {
 /** Returns the names of a message's arguments. Throws if the message is malformed. */
 function argumentsOf(message: string): string[] {
   const LITERAL = 0
-  const names = (parts: any[]): string[] =>
+  const names = (parts: ReturnType<IntlMessageFormat['getAst']>): string[] =>
     parts.flatMap((part) => [
-      ...(part.type === LITERAL || !part.value ? [] : [part.value]),
-      ...Object.values(part.options ?? {}).flatMap((option: any) => names(option.value)),
+      ...(part.type === LITERAL || !('value' in part) ? [] : [part.value]),
+      ...Object.values('options' in part ? part.options : {}).flatMap((option) =>
+        names(option.value),
+      ),
     ])
   return names(new IntlMessageFormat(message, 'en', undefined, { ignoreTag: true }).getAst())
 }

@@ -43,10 +43,16 @@ export async function* importParts(
   if (typeof source === 'string')
     throw invalid('lines', 'must be an iterable of lines, not one string')
   let pieces: Uint8Array<ArrayBuffer>[] = []
-  let [partBytes, partLines, lineBytes, totalLines] = [0, 0, 0, 0]
+  let partBytes = 0
+  let partLines = 0
+  let lineBytes = 0
+  let totalLines = 0
   const take = () => {
     const part = { body: new Blob(pieces), lines: partLines + (lineBytes > 0 ? 1 : 0) }
-    ;[pieces, partBytes, partLines, lineBytes] = [[], 0, 0, 0]
+    pieces = []
+    partBytes = 0
+    partLines = 0
+    lineBytes = 0
     return part
   }
   for await (const item of asBytes(source) ? [source] : source) {
@@ -65,8 +71,11 @@ export async function* importParts(
       pieces.push(bytes.slice(from, to))
       partBytes += to - from
       lineBytes += to - from
-      if (bytes[to - 1] === NEWLINE)
-        [partLines, totalLines, lineBytes] = [partLines + 1, totalLines + 1, 0]
+      if (bytes[to - 1] === NEWLINE) {
+        partLines += 1
+        totalLines += 1
+        lineBytes = 0
+      }
       const isFull = lineBytes === 0 && (partLines >= PART_LINES_MAX || partBytes >= PART_BYTES_MAX)
       if (isFull || lineBytes > LINE_BYTES_MAX) yield take()
     }

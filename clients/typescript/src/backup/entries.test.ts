@@ -20,7 +20,8 @@ test.each([
     outdated: false,
     changedAt: 7,
   }
-  const [id, bytes] = [contactEntryId(contact.user), encodeEntry(contact)]
+  const id = contactEntryId(contact.user)
+  const bytes = encodeEntry(contact)
   expect(id).toBe(
     isHashed
       ? `i/ ${createHash('sha256').update(contact.user).digest('hex')}`

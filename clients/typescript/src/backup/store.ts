@@ -294,7 +294,8 @@ async function findContact(tx: Tables, entryId: string): Promise<Contact | undef
 
 /** Returns whether the message is stored and was undecrypted. */
 async function addPlaintext(tx: Tables, plaintext: Plaintext): Promise<boolean> {
-  const [key, id] = [keyOf(plaintext), messageEntryId(plaintext)]
+  const key = keyOf(plaintext)
+  const id = messageEntryId(plaintext)
   const [message, known, row, deletion] = await Promise.all([
     tx.messages.get(key),
     tx.plaintexts.get(key),

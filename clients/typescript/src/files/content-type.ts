@@ -10,6 +10,7 @@ export const SNIFF_BYTES = 16
 
 /** A container that may hold either audio or video is listed as video. */
 const SIGNATURES: [RegExp, string][] = [
+  /* eslint-disable no-control-regex -- These patterns match bytes, not text. */
   [/^\x89PNG\r\n\x1a\n/, 'image/png'],
   [/^\xff\xd8\xff/, 'image/jpeg'],
   [/^GIF8[79]a/, 'image/gif'],
@@ -23,6 +24,7 @@ const SIGNATURES: [RegExp, string][] = [
   [/^fLaC/, 'audio/flac'],
   [/^\xff[\xf0\xf1\xf8\xf9]/, 'audio/aac'],
   [/^(ID3[\x02-\x04]|\xff[\xe2\xe3\xf2-\xf5\xfa-\xfd])/, 'audio/mpeg'],
+  /* eslint-enable no-control-regex */
 ]
 
 /** Returns the media type of the content, or `UNKNOWN_TYPE`. */

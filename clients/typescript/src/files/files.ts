@@ -58,7 +58,8 @@ export class Files {
     uri: string,
     { signal, onProgress, maxBytes = Infinity }: DownloadOptions = {},
   ): Promise<Blob> {
-    const [asset, key] = [requireAsset(uri), fileKey(uri)]
+    const asset = requireAsset(uri)
+    const key = fileKey(uri)
     const cached = await this.#store.file(uri)
     if (cached && cached.size <= maxBytes) return withSniffedType(cached)
     const parts: Blob[] = []

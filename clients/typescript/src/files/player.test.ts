@@ -31,12 +31,10 @@ class FakeElement extends EventTarget {
 }
 
 function start(accepts: (url: string) => boolean, fields: Partial<MediaUrl> = {}) {
-  const [element, controller, onError, unreleased] = [
-    new FakeElement(accepts),
-    new AbortController(),
-    vi.fn(),
-    new Set<string>(),
-  ]
+  const element = new FakeElement(accepts)
+  const controller = new AbortController()
+  const onError = vi.fn()
+  const unreleased = new Set<string>()
   let count = 0
   const open = async (mustDownload: boolean): Promise<MediaUrl> => {
     const url = mustDownload ? 'blob' : `link ${(count += 1)}`

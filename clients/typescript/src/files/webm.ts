@@ -31,7 +31,8 @@ const ID = {
   cueTrack: 0xf7,
   cueClusterPosition: 0xf1,
 }
-const [VIDEO_TRACK, AUDIO_TRACK] = [1, 2]
+const VIDEO_TRACK = 1
+const AUDIO_TRACK = 2
 const KEY_FRAME = 0x80
 /** RFC 8794, section 7.2. */
 const NUMBER_BYTES_MAX = 8
@@ -95,10 +96,8 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       tracks = element
       for (const entry of reader.elements(element.body, element.end)) {
         if (entry.id !== ID.trackEntry) continue
-        const [track, type] = [
-          numberIn(entry, ID.trackNumber) ?? 0,
-          numberIn(entry, ID.trackType) ?? 0,
-        ]
+        const track = numberIn(entry, ID.trackNumber) ?? 0
+        const type = numberIn(entry, ID.trackType) ?? 0
         // A block has one byte for the number of its track, in every recorder.
         if (track > 0x7f) return undefined
         trackTypes.set(track, type)
@@ -114,7 +113,8 @@ function rewrite(bytes: Bytes): Bytes[] | undefined {
       const block = isSimple ? element : reader.findChild(element, ID.block)
       if (!block || block.end - block.body < 4) return undefined
       // A block starts with its track, a signed time relative to the cluster, and flags.
-      const [track, flagsAt] = [bytes[block.body]! & 0x7f, block.body + 3]
+      const track = bytes[block.body]! & 0x7f
+      const flagsAt = block.body + 3
       const time = cluster.time + ((readNumber(bytes, block.body + 1, flagsAt) << 16) >> 16)
       if (isSimple && trackTypes.get(track) === AUDIO_TRACK) bytes[flagsAt]! |= KEY_FRAME
       const isKey = isSimple

@@ -59,7 +59,7 @@ export function assertBounded({
     'names are short',
   )
   assert.ok(
-    text.length <= 65_536 && !/[\u0301\u0316\u0e33\u{1f3fd}]{33}/u.test(text),
+    text.length <= 65_536 && !/(?:\u0301|\u0316|\u0e33|\u{1f3fd}){33}/u.test(text),
     'the text is bounded',
   )
 }

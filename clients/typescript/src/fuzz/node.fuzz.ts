@@ -92,6 +92,9 @@ interface Script {
 function installNode({ pages, acknowledgements, responses }: Script) {
   let requests = 0
   let welcomed: FakeSocket | undefined
+  const onWelcomed = (socket: FakeSocket) => {
+    welcomed = socket
+  }
   class FakeSocket {
     onopen?: () => void
     onmessage?: (event: { data: unknown }) => void
@@ -109,7 +112,7 @@ function installNode({ pages, acknowledgements, responses }: Script) {
       const { frame } = fromBinary(pb.ClientFrameSchema, bytes)
       if (frame.case === 'hello') {
         this.receive(encodeFrame({ case: 'welcome', value: { node: 1n } }))
-        welcomed = this
+        onWelcomed(this)
       } else if (frame.case === 'readHistory' || frame.case === 'send') {
         const answer = (frame.case === 'send' ? acknowledgements : pages).pop()
         // Protobuf merges the two, which sets the tag.

@@ -43,7 +43,8 @@ export async function open(storage = memoryStorage()): Promise<Client> {
 
 /** Signs in as a new device, and waits until it could decrypt. */
 export async function signIn(user: string, storage = memoryStorage()): Promise<Client> {
-  const [client, published] = [await open(storage), node.log.packages.size]
+  const client = await open(storage)
+  const published = node.log.packages.size
   await client.signIn(user, 'password')
   await eventually(() => node.log.packages.size).toBe(published + 1)
   if (node.log.epoch > 0)
@@ -67,7 +68,8 @@ export async function start(
   storage = memoryStorage(),
 ): Promise<{ anna: Client; ben: Client }> {
   await startNode(members)
-  const [anna, ben] = [await signIn('anna', storage), await signIn('ben')]
+  const anna = await signIn('anna', storage)
+  const ben = await signIn('ben')
   await anna.encrypt(peerOf(anna))
   await send(anna, 'first')
   await eventually(() => texts(ben)).toEqual(['first'])

@@ -11,12 +11,14 @@ import {
 } from './file.js'
 
 const bytes = async (blob: Blob | Promise<Blob>) => Buffer.from(await (await blob).arrayBuffer())
-const [file, key] = [new Blob([Buffer.alloc(SEGMENT_BYTES + 100, 'the plan')]), generateFileKey()]
+const file = new Blob([Buffer.alloc(SEGMENT_BYTES + 100, 'the plan')])
+const key = generateFileKey()
 
 test('any range of the ciphertext is the same whenever it is read, and depends on the key', async () => {
   const whole = await bytes(encryptFile(file, key).slice(0, Infinity))
   expect(whole.length).toBe(encryptFile(file, key).size)
-  const [from, to] = [SEGMENT_BYTES - 20, SEGMENT_BYTES + 20]
+  const from = SEGMENT_BYTES - 20
+  const to = SEGMENT_BYTES + 20
   expect(await bytes(encryptFile(file, key).slice(from, to))).toEqual(whole.subarray(from, to))
   expect(await bytes(encryptFile(file, generateFileKey()).slice(from, to))).not.toEqual(
     whole.subarray(from, to),

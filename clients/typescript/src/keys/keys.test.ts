@@ -9,11 +9,9 @@ const device = (at: number) => at.toString(16).padStart(16, '0')
 
 test('after enabling encryption all devices can read, and the log has no plaintext', async () => {
   const log = await directCluster()
-  const [anna, ben, tab] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-    new TestDevice(log, 'anna', device(3)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
+  const tab = new TestDevice(log, 'anna', device(3))
   anna.enqueue('open')
   await runUntilIdle(anna, ben, tab)
   anna.encrypt()
@@ -41,10 +39,8 @@ test('messages wait until the recipient has a device that can decrypt', async ()
 
 test('when both enable encryption at once, one wins and both messages are readable', async () => {
   const log = await directCluster()
-  const [anna, ben] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
   await runUntilIdle(anna, ben)
   for (const one of [anna, ben]) {
     one.encrypt()
@@ -59,10 +55,8 @@ test('when both enable encryption at once, one wins and both messages are readab
 
 test('a new device reads only messages sent after it joined', async () => {
   const log = await directCluster()
-  const [anna, ben] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
   await runUntilIdle(anna, ben)
   anna.encrypt()
   anna.enqueue('early')
@@ -79,10 +73,8 @@ test('a new device reads only messages sent after it joined', async () => {
 
 test('a device joins a conversation listed as encrypted before any message arrives', async () => {
   const log = await directCluster()
-  const [anna, ben] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
   await runUntilIdle(anna, ben)
   anna.encrypt()
   await runUntilIdle(anna, ben)
@@ -120,19 +112,15 @@ test.each([0, 60])(
       'mallory',
       ...Array.from({ length: others }, (_, at) => `m${at}`),
     ])
-    const [anna, ben, mallory] = [
-      new TestDevice(log, 'anna', device(1)),
-      new TestDevice(log, 'ben', device(2)),
-      new TestDevice(log, 'mallory', device(3)),
-    ]
+    const anna = new TestDevice(log, 'anna', device(1))
+    const ben = new TestDevice(log, 'ben', device(2))
+    const mallory = new TestDevice(log, 'mallory', device(3))
     await runUntilIdle(anna, ben, mallory)
     anna.encrypt()
     anna.enqueue('all of us')
     await runUntilIdle(anna, ben, mallory)
-    const [impostor, late] = [
-      new TestDevice(log, 'ben', device(4)),
-      new TestDevice(log, 'ben', device(5)),
-    ]
+    const impostor = new TestDevice(log, 'ben', device(4))
+    const late = new TestDevice(log, 'ben', device(5))
     await late.list()
     await runUntilIdle(anna, ben, mallory, late)
     await mallory.commitUnpublishedDevice(impostor)
@@ -154,11 +142,9 @@ test.each([0, 60])(
 
 test('a device that rejoins verifies every leaf', async () => {
   const log = await groupCluster(['anna', 'ben', 'mallory'])
-  const [anna, ben, mallory] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-    new TestDevice(log, 'mallory', device(3)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
+  const mallory = new TestDevice(log, 'mallory', device(3))
   await runUntilIdle(anna, ben, mallory)
   anna.encrypt()
   await runUntilIdle(anna, ben, mallory)
@@ -178,11 +164,9 @@ test('a device that rejoins verifies every leaf', async () => {
 
 test('a key package published under the name of another user is ignored', async () => {
   const log = await groupCluster(['anna', 'ben', 'mallory'])
-  const [anna, ben, impostor] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-    new TestDevice(log, 'ben', device(4)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
+  const impostor = new TestDevice(log, 'ben', device(4))
   log.packages.set(`mallory/${device(3)}`, await impostor.keyPackage())
   await runUntilIdle(anna, ben)
   anna.encrypt()
@@ -220,11 +204,9 @@ test('a device that joins a large group during a roster request is not removed',
     'cleo',
     ...Array.from({ length: 60 }, (_, at) => `m${at}`),
   ])
-  const [anna, ben, cleo] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-    new TestDevice(log, 'cleo', device(3)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
+  const cleo = new TestDevice(log, 'cleo', device(3))
   await runUntilIdle(anna, ben, cleo)
   anna.encrypt()
   await runUntilIdle(anna, ben, cleo)
@@ -247,11 +229,9 @@ test('a device that joins a large group during a roster request is not removed',
 
 test('a device joins externally only after publishing its key package', async () => {
   const log = await groupCluster(['anna', 'ben'])
-  const [anna, ben, late] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-    new TestDevice(log, 'ben', device(4)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
+  const late = new TestDevice(log, 'ben', device(4))
   await runUntilIdle(anna, ben)
   anna.encrypt()
   await runUntilIdle(anna, ben)
@@ -266,10 +246,8 @@ test('a device joins externally only after publishing its key package', async ()
 
 test('a message whose response is lost is resent byte for byte', async () => {
   const log = await directCluster()
-  const [anna, ben] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
   await runUntilIdle(anna, ben)
   anna.encrypt()
   anna.enqueue('first')
@@ -283,10 +261,8 @@ test('a message whose response is lost is resent byte for byte', async () => {
 
 test('a message with a forged id or sender is hidden and blocks nothing', async () => {
   const log = await directCluster()
-  const [anna, ben] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
   await runUntilIdle(anna, ben)
   anna.encrypt()
   for (const text of ['one', 'two', 'three', 'four']) anna.enqueue(text)
@@ -397,10 +373,8 @@ test.each(TAMPERINGS)(
 
 test('a new device resets a group that it cannot join while all others are offline', async () => {
   const log = await directCluster()
-  const [anna, ben] = [
-    new TestDevice(log, 'anna', device(1)),
-    new TestDevice(log, 'ben', device(2)),
-  ]
+  const anna = new TestDevice(log, 'anna', device(1))
+  const ben = new TestDevice(log, 'ben', device(2))
   await runUntilIdle(anna, ben)
   anna.encrypt()
   await runUntilIdle(anna, ben)

@@ -67,14 +67,10 @@ test('key derivation matches test case 1 of RFC 5869', async () => {
 })
 
 test('a message names its signer in present and past epochs, and one signed with another key is rejected', async () => {
-  const [anna, ben] = [
-    { user: 'anna', device: '1'.repeat(16) },
-    { user: 'ben', device: '2'.repeat(16) },
-  ]
-  const [annas, bens] = [
-    await mls.newPackage(anna, await mls.newSigner(), NOW),
-    await mls.newPackage(ben, await mls.newSigner(), NOW),
-  ]
+  const anna = { user: 'anna', device: '1'.repeat(16) }
+  const ben = { user: 'ben', device: '2'.repeat(16) }
+  const annas = await mls.newPackage(anna, await mls.newSigner(), NOW)
+  const bens = await mls.newPackage(ben, await mls.newSigner(), NOW)
   const { next: reader, commit } = await mls.prepareCommit(
     await mls.create(ID, annas),
     [],

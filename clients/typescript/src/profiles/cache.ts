@@ -62,7 +62,8 @@ export class ProfileCache {
     return {
       getSnapshot: () => this.#entries.get(userId)?.profile,
       subscribe: (listener) => {
-        const [entry, subscription] = [this.#entry(userId), { listener }]
+        const entry = this.#entry(userId)
+        const subscription = { listener }
         entry.listeners.add(subscription)
         entry.maxAge = Math.min(entry.maxAge, MAX_AGE_MS.subscribed)
         if (entry.isLoaded) this.#schedule(0)
@@ -133,7 +134,8 @@ export class ProfileCache {
   }
 
   async #loadAll(): Promise<void> {
-    const [entries, me] = [[...this.#unloaded], this.source.me()]
+    const entries = [...this.#unloaded]
+    const me = this.source.me()
     this.#unloaded.clear()
     if (!me) return
     const rows = await this.source.store

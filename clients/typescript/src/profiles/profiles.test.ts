@@ -37,7 +37,8 @@ const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms)
 
 /** Answers with the state at the start of the request. */
 async function fetchUser(userId: string): Promise<User> {
-  const [user, { problem }] = [cluster.users.get(userId), cluster]
+  const user = cluster.users.get(userId)
+  const { problem } = cluster
   cluster.requests.push(userId)
   cluster.mostRunning = Math.max(cluster.mostRunning, (cluster.running += 1))
   await new Promise((resolve) => setTimeout(resolve, LATENCY_MS))

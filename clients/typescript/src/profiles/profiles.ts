@@ -83,7 +83,8 @@ export class Profiles {
 
   /** Sets this user's avatar to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null` removes it. */
   async setAvatar(image: Blob | null): Promise<void> {
-    const [{ rest }, path] = [this.#host, '/v1/users/me/avatar']
+    const { rest } = this.#host
+    const path = '/v1/users/me/avatar'
     if (image !== null && !(image?.size <= AVATAR_BYTES_MAX))
       throw invalid('image', 'must be a Blob of at most 64 KiB, or null')
     await this.#changeOwn(() => (image ? rest.putBlob(path, image) : rest.call('DELETE', path)))

@@ -145,7 +145,8 @@ async function writeEncrypted(
     return client
   }
   const toAnna = direct('anna')
-  const [ben] = [await signIn('ben'), await signIn('anna')]
+  const ben = await signIn('ben')
+  await signIn('anna')
   await ben.encrypt(toAnna)
   await ben.send(toAnna, 'before this device')
   const anna = await signIn('anna', storage)
@@ -179,7 +180,9 @@ async function writeEncrypted(
 }
 
 async function writeUnencrypted(store: Store): Promise<void> {
-  const [conversation, at, { device }] = [idOf(TEAM), Date.now(), (await store.session())!]
+  const conversation = idOf(TEAM)
+  const at = Date.now()
+  const { device } = (await store.session())!
   const record = (...entries: StoreRecord[]) => store.record(entries, 'anna', device)
   const message = (seq: number, rest: Partial<Message>): Message => ({
     conversation,

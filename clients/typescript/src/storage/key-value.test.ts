@@ -32,10 +32,8 @@ const rows = (storage: ClientStorage) =>
 test.each(['a crash', 'one failed write'])(
   'a transaction is whole or absent after %s at any point, and whole if it resolved',
   async (fault) => {
-    const [before, after] = [
-      ['x'.repeat(600_000), 'old'],
-      ['short', '😀'.repeat(200_000)],
-    ]
+    const before = ['x'.repeat(600_000), 'old']
+    const after = ['short', '😀'.repeat(200_000)]
     for (let allowed = 0, hasFailed = true; hasFailed; allowed += 1) {
       const items = new Map([['other', 'data']])
       await open(items).transaction('write', async (tx) => {

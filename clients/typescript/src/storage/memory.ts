@@ -15,7 +15,8 @@ class SortedRows {
 
   /** Returns the position of the first row at or after `key`. */
   #position(key: string): number {
-    let [low, high] = [0, this.#rows.length]
+    let low = 0
+    let high = this.#rows.length
     while (low < high) {
       const middle = (low + high) >>> 1
       if (this.#rows[middle]![0] < key) low = middle + 1
@@ -109,7 +110,8 @@ export function serially(): <T>(task: () => Promise<T>) => Promise<T> {
 
 /** Returns a storage that is lost when the process ends. It is the default outside browsers. */
 export function memoryStorage(): ClientStorage {
-  const [tables, enqueue] = [new MemoryTables(), serially()]
+  const tables = new MemoryTables()
+  const enqueue = serially()
   return {
     persistent: false,
     transaction: (_mode, body) => enqueue(() => tables.run(body)),

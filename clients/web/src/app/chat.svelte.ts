@@ -73,6 +73,7 @@ export class Chat {
   /** The root of the open thread; 0 for none. */
   threadRoot = $state(0)
   /** By conversation and root. They last until the page closes. */
+  // eslint-disable-next-line svelte/prefer-svelte-reactivity -- A draft is read when its thread opens.
   readonly threadDrafts = new Map<string, string>()
   /** The message whose readers are shown. */
   receiptsOf = $state.raw<Message | undefined>()

@@ -36,7 +36,8 @@ test('a date of another year names its year', () => {
 })
 
 test('a device whose clock is behind shows plain dates', () => {
-  const [at, skew] = [Date.UTC(2026, 5, 10), 400 * 86_400_000]
+  const at = Date.UTC(2026, 5, 10)
+  const skew = 400 * 86_400_000
   for (const format of [formatDay, formatShortDate])
     expect(format(at, at - skew)).toBe(format(at, at + skew))
 })

@@ -64,7 +64,9 @@ export class Model {
       this.api.call('get', '/v1/cluster/shards'),
       this.api.call('get', '/v1/cluster/health'),
     ])
-    const [view, before, atMs] = [{ overview, shards, reports }, this.cluster.value, Date.now()]
+    const view = { overview, shards, reports }
+    const before = this.cluster.value
+    const atMs = Date.now()
     this.api.setNodes(overview.nodes.map(({ client }) => client))
     this.points = appendPoint(this.points, atMs, reports)
     const changes = before ? describeChanges(before, view).map((text) => ({ atMs, text })) : []

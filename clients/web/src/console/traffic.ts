@@ -73,6 +73,7 @@ function percentileMs(buckets: Report['ackLatency'], fraction: number): number |
   if (rank <= 0) return undefined
   const index = buckets.findIndex(({ count }) => count >= rank)
   const { upToSeconds, count } = buckets[index]!
-  const [low, below] = [buckets[index - 1]?.upToSeconds ?? 0, buckets[index - 1]?.count ?? 0]
+  const low = buckets[index - 1]?.upToSeconds ?? 0
+  const below = buckets[index - 1]?.count ?? 0
   return 1000 * (low + (((upToSeconds ?? low) - low) * (rank - below)) / (count - below))
 }

@@ -11,7 +11,8 @@ import { TIMEOUT_MS, until } from './support/until.mjs'
 const HOSTILE = `<img src=x onerror="console.log('synod: script ran')">{a}\u202e${'W'.repeat(150)}`
 
 describe('the console', { timeout: 600_000 }, () => {
-  let browser, demo
+  let browser
+  let demo
   /** The console at node 1, in a browser that trusts the nodes' certificates. */
   let page
   /** The console from the demo's link, in a browser that does not. */
@@ -322,7 +323,8 @@ describe('the console', { timeout: 600_000 }, () => {
         assert.ok(demo.output().includes(link), `the demo prints ${link}`)
       linked = await openProfile()
       const [profile] = profiles.slice(-1)
-      const [alice, bob] = [await profile.context.newPage(), await profile.context.newPage()]
+      const alice = await profile.context.newPage()
+      const bob = await profile.context.newPage()
       await Promise.all([
         linked.goto(demo.links.console),
         alice.goto(demo.links.alice),

@@ -115,12 +115,10 @@
     clearTimeout(saveTimer)
     saveTimer = undefined
     // Blank lines around the text are dropped, but the first line keeps its indentation.
-    const [body, repliedTo, edited, attached] = [
-      text.trimEnd().replace(/^\s*\n/, ''),
-      replying,
-      editing,
-      editing ? [] : files.take(),
-    ]
+    const body = text.trimEnd().replace(/^\s*\n/, '')
+    const repliedTo = replying
+    const edited = editing
+    const attached = editing ? [] : files.take()
     text = ''
     problem = ''
     if (!edited && threadKey) chat.threadDrafts.delete(threadKey)

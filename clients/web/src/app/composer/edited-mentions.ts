@@ -12,7 +12,8 @@ export function editedMentions(
   text: string,
   named: string[],
 ): string[] | undefined {
-  const [before, after] = [mentionedIn(oldText, mentions), mentionedIn(text, mentions)]
+  const before = mentionedIn(oldText, mentions)
+  const after = mentionedIn(text, mentions)
   const kept = mentions.filter((user) => after.includes(user) || !before.includes(user))
   const edited = [...new Set([...kept, ...named])].slice(0, MENTIONS_MAX)
   return kept.length === mentions.length && edited.length === mentions.length ? undefined : edited

@@ -10,7 +10,8 @@
   let asking = $state<'leave' | 'delete'>()
 
   function run(action: 'leave' | 'delete'): Promise<string> {
-    const [model, groupId] = [chat, conversation.peer.name]
+    const model = chat
+    const groupId = conversation.peer.name
     return model.attempt(
       async () => {
         await (action === 'leave'

@@ -34,7 +34,8 @@
 
   /** Fetches the page after `after`, or without it the first one. */
   async function fetchPage(after?: string) {
-    const [request, wanted] = [(requests += 1), prefix]
+    const request = (requests += 1)
+    const wanted = prefix
     loading = true
     const failure = await chat.attempt(async () => {
       const page =
@@ -48,7 +49,10 @@
       fetched = [...(after ? fetched : []), ...page.members]
       next = page.next?.startsWith(wanted) ? page.next : null
     })
-    if (request === requests) [problem, loading] = [failure, false]
+    if (request === requests) {
+      problem = failure
+      loading = false
+    }
   }
   $effect(() => {
     if (!isPaged) return

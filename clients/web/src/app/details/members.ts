@@ -22,7 +22,8 @@ export function mayRemove(own: Role, other: Role): boolean {
 /** Returns a cursor that sorts just before the ids that start with `prefix`. Ids consist of `!` to `~`. */
 export function cursorBefore(prefix: string): string {
   if (!prefix) return ''
-  const [head, last] = [prefix.slice(0, -1), prefix.charCodeAt(prefix.length - 1)]
+  const head = prefix.slice(0, -1)
+  const last = prefix.charCodeAt(prefix.length - 1)
   return last === '!'.charCodeAt(0)
     ? cursorBefore(head)
     : `${head}${String.fromCharCode(last - 1)}`.padEnd(255, '~')

@@ -35,7 +35,9 @@
   async function copy(token: string) {
     try {
       await navigator.clipboard.writeText(invitationLink(token))
-      ;[copied, status, problem] = [token, t('invitations.copiedStatus'), '']
+      copied = token
+      status = t('invitations.copiedStatus')
+      problem = ''
     } catch {
       problem = t('invitations.cannotCopy')
     }

@@ -49,7 +49,6 @@
 
 <div class="video" style:width="{size.width}px" {@attach whenNear(preload)}>
   <Frame {size}>
-    <!-- svelte-ignore a11y_media_has_caption (people send what they have) -->
     <video
       bind:this={video}
       hidden={!isLoaded}

@@ -14,7 +14,8 @@
     first,
     close,
   }: { chat: Chat; pictures: AttachedFile[]; first: number; close: () => void } = $props()
-  const [loader, saving] = [new PictureLoader(), new Transfer()]
+  const loader = new PictureLoader()
+  const saving = new Transfer()
   let dialog: HTMLDialogElement
   let stage: HTMLElement
   let index = $state(untrack(() => first))

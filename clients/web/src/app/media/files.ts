@@ -43,7 +43,8 @@ export function frameSize(
   { width, height }: MediaInfo,
   style: 'single' | 'tile' | 'video',
 ): FrameSize {
-  const [max, min] = [style === 'tile' ? TILE : SINGLE, style === 'video' ? VIDEO_MIN : PICTURE_MIN]
+  const max = style === 'tile' ? TILE : SINGLE
+  const min = style === 'video' ? VIDEO_MIN : PICTURE_MIN
   if (!width || !height) return { width: max.width, height: max.width * 0.75 }
   const scale = Math.min(1, max.width / width, max.height / height)
   return {

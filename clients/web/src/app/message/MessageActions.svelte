@@ -35,6 +35,7 @@
       : conversation.canPost,
   )
   const reactions = $derived.by(() => {
+    // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It is local to this function.
     const usersByReaction = new Map<string, string[]>()
     for (const { user, text } of stored?.reactions ?? [])
       usersByReaction.set(text, [...(usersByReaction.get(text) ?? []), user])

@@ -6,7 +6,8 @@ const LINK_END =
 
 /** Returns the link that `text` starts with, without the sentence's punctuation and brackets. */
 export function leadingLink(text: string): string {
-  let [end, depth] = [0, 0]
+  let end = 0
+  let depth = 0
   for (let at = 0; at < text.length; at += 1) {
     const char = text.charAt(at)
     if ('([{'.includes(char)) depth += 1

@@ -118,7 +118,8 @@ test.each(
     .map((unit) => unit.repeat(65_000 / unit.length) + 'a')
     .concat(`${'*a '.repeat(400)}${'a* '.repeat(400)}`),
 )('pathological text %# gives a small, shallow tree', (text) => {
-  let [count, deepest] = [0, 0]
+  let count = 0
+  let deepest = 0
   const visit = (node: object, depth: number) => {
     count += 1
     deepest = Math.max(deepest, depth)

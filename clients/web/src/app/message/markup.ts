@@ -77,10 +77,8 @@ class Parser {
   }
 
   #line(text: string): Inline[] {
-    const [markers, links] = [
-      text.match(/[*_~`@[]/g)?.length ?? 0,
-      text.match(/https?:\/\//gi)?.length ?? 0,
-    ]
+    const markers = text.match(/[*_~`@[]/g)?.length ?? 0
+    const links = text.match(/https?:\/\//gi)?.length ?? 0
     if (markers + links === 0 || !this.#spend('links', links)) return [{ kind: 'text', text }]
     if (this.#spend('markers', markers)) {
       const nodes = parseInline(text, this.mentions)
@@ -103,10 +101,8 @@ class Parser {
       return undefined
     const close = indexFrom(lines, start + 1, (line) => line.trimEnd().endsWith(FENCE))
     if (close === lines.length) return undefined
-    const [head, tail] = [
-      first.slice(FENCE.length),
-      lines[close]!.trimEnd().slice(0, -FENCE.length),
-    ]
+    const head = first.slice(FENCE.length)
+    const tail = lines[close]!.trimEnd().slice(0, -FENCE.length)
     const body = lines.slice(start + 1, close)
     const isLanguage = !tail && body.length > 0 && /^[\w+#-]{1,20}$/.test(head.trim())
     const text = [

@@ -83,7 +83,8 @@ export class Notifications {
 
   /** Subscribes on each load and reconnect, because browsers replace subscriptions and an attempt can fail. */
   #syncPush(): void {
-    const [{ client }, worker] = [this.chat, this.#worker]
+    const { client } = this.chat
+    const worker = this.#worker
     if (!worker) return
     const isWanted = $derived(this.enabled && this.chat.me !== '')
     $effect(() => {

@@ -11,10 +11,12 @@ const AVATAR_SIDE_PX_MAX = 2048
 
 export class People {
   readonly #client: Client
+  // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It is filled while rendering.
   readonly #readers = new Map<string, () => User | undefined>()
   /** Object URLs, by user. */
   readonly #avatarUrls = new SvelteMap<string, string>()
   /** The avatar version that was last requested, by user. */
+  // eslint-disable-next-line svelte/prefer-svelte-reactivity -- It must not rerun its writer.
   readonly #avatarVersions = new Map<string, string | undefined>()
   /** Makes the effects that load avatars run again after a reconnect. */
   readonly #trackConnection: () => void

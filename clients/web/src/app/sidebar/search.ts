@@ -23,7 +23,8 @@ export function startsWithText(text: string, query: string): boolean {
 
 /** Whether `text` contains `query`, ignoring case, accents and Unicode form. */
 export function containsText(text: string, query: string): boolean {
-  const [folded, prefix] = [fold(text), fold(query)]
+  const folded = fold(text)
+  const prefix = fold(query)
   return (
     folded.includes(prefix) ||
     [...folded].some((_, at, chars) => hasPrefix(chars.slice(at).join(''), prefix))

@@ -20,7 +20,7 @@
       {#snippet children({ health, verdict, evidence, next, answeredBy })}
         <p><Badge tone={health}>{t(`health.${health}`)}</Badge> <code>{verdict}</code></p>
         <ul>
-          {#each evidence as sentence}<li>{sentence}</li>{/each}
+          {#each evidence as sentence, index (index)}<li>{sentence}</li>{/each}
         </ul>
         {#if next}<p><strong>{t('shards.next')}</strong> {next}</p>{/if}
         <p class="soft small">{t('shards.diagnosedBy', { node: answeredBy })}</p>

@@ -122,7 +122,7 @@
     <label class="field">
       {t('members.role')}
       <select bind:value={changing.role}>
-        {#each ROLES as role}<option value={role}>{t(`memberRole.${role}`)}</option>{/each}
+        {#each ROLES as role (role)}<option value={role}>{t(`memberRole.${role}`)}</option>{/each}
       </select>
     </label>
   </Confirm>

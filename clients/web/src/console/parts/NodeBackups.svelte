@@ -44,7 +44,7 @@
         </dd>
         {#if nextAt}<dt>{t('backups.next')}</dt>
           <dd>{formatTime(nextAt)}</dd>{/if}
-        {#each restoreWindows as { from, until }}
+        {#each restoreWindows as { from, until }, index (index)}
           <dt>{t('backups.window')}</dt>
           <dd>{formatTime(from)} – {formatTime(until)}</dd>
         {/each}

@@ -42,7 +42,7 @@
     <label class="field">
       {t('settings.value')}
       <select bind:value={choice}>
-        {#each choices as one}<option value={one}>{formatSetting(name, one)}</option>{/each}
+        {#each choices as one (one)}<option value={one}>{formatSetting(name, one)}</option>{/each}
       </select>
     </label>
   {:else}
@@ -53,7 +53,7 @@
       <label class="field">
         {t('settings.unit')}
         <select bind:value={unit}>
-          {#each Object.keys(sizes) as Unit[] as one}<option value={one}>
+          {#each Object.keys(sizes) as Unit[] as one (one)}<option value={one}>
               {t(`unit.${one}`)}
             </option>{/each}
         </select>

@@ -32,7 +32,7 @@
 <section class="card" aria-label={t('map.title')}>
   <h2>{t('map.title')}</h2>
   <div class="tables" bind:clientWidth={width}>
-    {#each tables as { size, shards }}
+    {#each tables as { size, shards }, index (index)}
       <table>
         <thead>
           <tr>
@@ -69,7 +69,7 @@
     {/each}
   </div>
   <ul class="small soft">
-    {#each Object.keys(SYMBOLS) as Role[] as role}<li>
+    {#each Object.keys(SYMBOLS) as Role[] as role (role)}<li>
         {@render mark(role)}{t(`role.${role}`)}
       </li>{/each}
     <li>{t('map.metadata')}</li>

@@ -26,7 +26,7 @@
   <table>
     <thead>
       <tr>
-        {#each columns as column}<th scope="col">{column}</th>{/each}
+        {#each columns as column, index (index)}<th scope="col">{column}</th>{/each}
         {#if hasActions}<th scope="col"><span class="sr-only">{t('table.actions')}</span></th>{/if}
       </tr>
     </thead>

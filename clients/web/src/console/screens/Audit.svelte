@@ -47,7 +47,7 @@
     maxlength="80"
   />
   <select bind:value={seconds} aria-label={t('audit.period')}>
-    {#each PERIODS as period}<option value={period}>
+    {#each PERIODS as period (period)}<option value={period}>
         {t('audit.last', { period: formatDuration(period) })}
       </option>{/each}
   </select>

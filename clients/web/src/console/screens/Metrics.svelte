@@ -12,7 +12,7 @@
 <p class="soft">{t('metrics.about', { history: formatDuration(HISTORY_MS / 1000) })}</p>
 <Polled poll={model.cluster}>
   <div class="columns">
-    {#each ['sent', 'delivered', 'p50', 'p99', 'connections'] as const as metric}<Plot
+    {#each ['sent', 'delivered', 'p50', 'p99', 'connections'] as const as metric (metric)}<Plot
         {model}
         {metric}
       />{/each}

@@ -36,7 +36,7 @@
         <h2>{t(`summary.${model.health}`, { node: answeredBy })}</h2>
         {#if model.findings.length > 0}
           <ul>
-            {#each model.findings as { severity, text }}
+            {#each model.findings as { severity, text }, index (index)}
               <li class="foreign">
                 <Badge tone={severity}>{t(`severity.${severity}`)}</Badge>
                 {text}

@@ -70,7 +70,8 @@
   const prettyJson = (value: unknown) => JSON.stringify(value, null, 2)
 
   async function download({ id }: Report, { uri, name }: Schemas['Attachment']) {
-    const [key, asset] = [`${id} ${uri}`, new URL(uri, location.origin).pathname.split('/').at(-1)!]
+    const key = `${id} ${uri}`
+    const asset = new URL(uri, location.origin).pathname.split('/').at(-1)!
     downloads.set(key, '')
     const problem = await attempt(async () =>
       saveBlob(
@@ -106,7 +107,7 @@
         <dl class="facts">
           {#if report.senderName}<dt>{t('reports.senderName')}</dt>
             <dd class="foreign">{report.senderName}</dd>{/if}
-          {#each report.files as file}
+          {#each report.files as file, index (index)}
             {@const state = downloads.get(`${report.id} ${file.uri}`)}
             <dt>{t('reports.file')}</dt>
             <dd class="actions">
@@ -120,7 +121,7 @@
               {#if state}<span class="problem" role="alert">{state}</span>{/if}
             </dd>
           {/each}
-          {#each report.attachments.filter((name) => !report.attachmentURI.includes(name) && !report.files.some((file) => file.name === name)) as name}
+          {#each report.attachments.filter((name) => !report.attachmentURI.includes(name) && !report.files.some((file) => file.name === name)) as name, index (index)}
             <dt>{t('reports.attachment')}</dt>
             <dd class="foreign">{fileName(name)}</dd>
           {/each}
@@ -139,7 +140,7 @@
               <pre tabindex="0"><code>{@render longText(prettyJson(report.custom))}</code></pre>
             </dd>
           {/if}
-          {#each report.reactions as { userId, reaction }}
+          {#each report.reactions as { userId, reaction }, index (index)}
             <dt>{t('reports.reaction')}</dt>
             <dd class="actions">
               <span class="foreign">

@@ -63,7 +63,8 @@ async function measure(title, { page, url }, hash, last) {
     CATCH_UP_TIMEOUT_MS,
     100,
   )
-  const [start, end] = [await before, await cpuSeconds(session)]
+  const start = await before
+  const end = await cpuSeconds(session)
   const cpu = {}
   for (const [id, { type, seconds }] of end)
     cpu[`CPU ms, ${type}`] =

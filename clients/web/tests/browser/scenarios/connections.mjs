@@ -50,7 +50,8 @@ scenario(
   async () => {
     const [eve, fred] = await Promise.all([join('eve'), peer('fred')])
     await until('the first tab has a connection', () => proxy.connections === 1)
-    const [second, third] = [await eve.tab(), await eve.tab()]
+    const second = await eve.tab()
+    const third = await eve.tab()
     for (const page of [eve.page, second, third]) await eve.openDirect('fred', page)
     await eve.send('from the third', third)
     for (const page of [eve.page, second, third])

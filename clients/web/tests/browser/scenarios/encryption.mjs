@@ -224,13 +224,11 @@ scenario('the cluster cannot read attachments of an encrypted conversation', asy
   await xavi.enableEncryption()
   await xavi.send('keys first')
   await yara.sees('keys first')
-  await xavi.page
-    .locator('input[type="file"]')
-    .setInputFiles({
-      name: 'plan.txt',
-      mimeType: 'text/plain',
-      buffer: Buffer.from('the whole plan'),
-    })
+  await xavi.page.locator('input[type="file"]').setInputFiles({
+    name: 'plan.txt',
+    mimeType: 'text/plain',
+    buffer: Buffer.from('the whole plan'),
+  })
   await xavi.send('see the plan')
   await yara.sees('plan.txt')
   // With a space or a dot: base64 may spell any short word.

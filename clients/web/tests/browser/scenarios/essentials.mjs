@@ -83,7 +83,8 @@ scenario(
         type: `${kind}/${name.split('.')[1]}`,
       })
       await friend.send(person.name, text, { files: [file] })
-      const [message, media] = [person.message(text), person.message(text).locator(kind)]
+      const message = person.message(text)
+      const media = person.message(text).locator(kind)
       // The log does not follow a message that is taller than the room below the last one that was read.
       await message.scrollIntoViewIfNeeded()
       if (kind === 'audio') await message.getByRole('button', { name: `Play ${name}` }).click()

@@ -17,13 +17,11 @@ scenario(
     await una.seesState('my node lives', 'delivered')
     await sam.openDirect('tom')
     await tom.openDirect('sam')
-    await sam.page
-      .locator('form input[type=file]')
-      .setInputFiles({
-        name: 'clip.webm',
-        mimeType: 'video/webm',
-        buffer: await makeVideo(sam.page, 240, 12 << 20),
-      })
+    await sam.page.locator('form input[type=file]').setInputFiles({
+      name: 'clip.webm',
+      mimeType: 'video/webm',
+      buffer: await makeVideo(sam.page, 240, 12 << 20),
+    })
     await sam.send('before')
     await tom.sees('before')
     const video = tom.page.locator('video')

@@ -68,7 +68,7 @@ scenario('jumping to an old message and back loads only a window of history', as
     globalThis.late = (event) => {
       event.stopImmediatePropagation()
     }
-    addEventListener('scroll', late, { capture: true })
+    addEventListener('scroll', globalThis.late, { capture: true })
     log.scrollTop = 300
     const inView = [...log.querySelectorAll('article')].find(
       (one) => one.getBoundingClientRect().top > log.getBoundingClientRect().top,
@@ -78,7 +78,7 @@ scenario('jumping to an old message and back loads only a window of history', as
   await sendBulk('ula', 'viv', ['line 1001.'])
   await viv.sees('line 1001.')
   await log.evaluate((log) => {
-    removeEventListener('scroll', late, { capture: true })
+    removeEventListener('scroll', globalThis.late, { capture: true })
     log.dispatchEvent(new Event('scroll'))
   })
   await until('more has come', async () => (await shown()) > 50)

@@ -106,10 +106,8 @@ scenario('imported history is read, and has its own dates, authors and threads',
   assert.doesNotMatch(await row.textContent(), /unread/)
   assert.equal(await page.title(), 'Synod')
   await row.click()
-  const [log, panel] = [
-    page.getByRole('log', { name: 'Messages', exact: true }),
-    page.getByRole('log', { name: 'Messages of the thread' }),
-  ]
+  const log = page.getByRole('log', { name: 'Messages', exact: true })
+  const panel = page.getByRole('log', { name: 'Messages of the thread' })
   await log.getByRole('heading', { name: /Monday,? 4 March 2019/ }).waitFor()
   await log
     .getByRole('article')
@@ -143,7 +141,8 @@ scenario(
     const { page } = person
     const owner = cluster.backend.asUser(person.name)
     const { groupId } = await owner.createGroup({ name: 'Orchard', members: [spammer.name] })
-    const [group, path] = [{ kind: 'group', name: groupId }, { group: groupId }]
+    const group = { kind: 'group', name: groupId }
+    const path = { group: groupId }
     await person.openGroup('Orchard')
     const { canonicalId: id } = await owner.send({
       groupId,

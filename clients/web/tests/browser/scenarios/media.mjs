@@ -202,7 +202,8 @@ scenario(
     await until('the service worker controls the page', () =>
       page.evaluate(() => navigator.serviceWorker.controller !== null),
     )
-    const [responses, openUrls] = [[], await watchObjectUrls(page)]
+    const responses = []
+    const openUrls = await watchObjectUrls(page)
     page.on('response', (response) => {
       if (/\/asset(-links)?\//.test(response.url())) responses.push(response)
     })
@@ -317,7 +318,8 @@ scenario(
       type: 'audio/webm',
     })
     await friend.send(person.name, 'echo', { files: [{ file, durationMs, voice: true }] })
-    const [echo, audio] = [person.message('echo'), person.message('echo').locator('audio')]
+    const echo = person.message('echo')
+    const audio = person.message('echo').locator('audio')
     await echo.getByRole('slider').fill('1')
     await audio.evaluate((media) =>
       media.addEventListener('play', () => {

@@ -15,7 +15,8 @@ function isWhollyVisible(what, elements) {
         all.length > 0 &&
         all.every((element) => {
           const { left, right, top, bottom } = element.getBoundingClientRect()
-          const [x, y] = [(left + right) / 2, (top + bottom) / 2]
+          const x = (left + right) / 2
+          const y = (top + bottom) / 2
           return [
             [left + 2, y],
             [right - 2, y],

@@ -56,7 +56,7 @@ scenario(
       body: JSON.stringify({ kind: 'webhook', url: service.hookUrl }),
     }
     assert.equal((await fetchAs('nora', '/v1/push', hook)).status, 201)
-    await page.evaluate(() => setHidden(true))
+    await page.evaluate(() => globalThis.setHidden(true))
     const pushOf = (list, { conversation, seq }) => {
       return until('the cluster pushes', () =>
         list.find((push) => push.conversationId === conversation && push.sequence === seq),
@@ -68,7 +68,7 @@ scenario(
     await worker.push(await pushOf(service.pushes, whileHidden))
     await worker.push({ conversationId: 'f'.repeat(32), sequence: 1, unread: 3 })
     await worker.shows('Synod: 3 new messages', 'noel: while hidden')
-    await page.evaluate(() => setHidden(false))
+    await page.evaluate(() => globalThis.setHidden(false))
     await worker.shows('Synod: 3 new messages')
     await worker.click()
 

@@ -42,7 +42,8 @@ const seesDivider = ({ page }, before) =>
 
 /** Waits until the cluster's read cursor is at the last visible line, and returns it. */
 function readsWhatIsVisible(person, rest, kind = 'direct') {
-  let [read, lines] = []
+  let read
+  let lines
   return until(
     () => `the read cursor ${read} is at the end of ${lines}`,
     async () => {
@@ -167,14 +168,10 @@ scenario(
     await checkScreen(page, 'receipts')
     await page.keyboard.press('Escape')
 
-    const [log, panel] = [
-      page.getByRole('log', { name: 'Messages', exact: true }),
-      page.getByRole('region', { name: 'Thread' }),
-    ]
-    const [composer, threadComposer] = [
-      page.getByRole('textbox', { name: /^Message to/ }),
-      panel.getByRole('textbox', { name: 'Reply in thread' }),
-    ]
+    const log = page.getByRole('log', { name: 'Messages', exact: true })
+    const panel = page.getByRole('region', { name: 'Thread' })
+    const composer = page.getByRole('textbox', { name: /^Message to/ })
+    const threadComposer = panel.getByRole('textbox', { name: 'Reply in thread' })
     await composer.fill('a draft')
     await thea.clickAction('Where do we meet', 'Reply in thread')
     await threadComposer.fill('Fine by me')

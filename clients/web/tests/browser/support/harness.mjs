@@ -30,7 +30,9 @@ const BULK_FRAME_MAX = 250
 const { WebSocket } = createRequire(new URL('../../../../typescript/', import.meta.url))('undici')
 
 /** Set while scenarios run. */
-export let cluster, proxy, browser
+export let cluster
+export let proxy
+export let browser
 const scenarios = []
 let people = []
 const cleanups = []

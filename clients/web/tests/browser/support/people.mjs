@@ -151,10 +151,8 @@ export class Person {
       .getByRole('button', { name: /^Encrypt/ })
       .click()
     const sheet = this.page.getByRole('dialog')
-    const [done, begin] = [
-      sheet.getByRole('heading', { name: 'Encrypted', exact: true }),
-      sheet.getByRole('button', { name: 'Encrypt it' }),
-    ]
+    const done = sheet.getByRole('heading', { name: 'Encrypted', exact: true })
+    const begin = sheet.getByRole('button', { name: 'Encrypt it' })
     await done.or(begin).first().waitFor()
     // Another member may have been faster.
     if (await begin.isVisible()) await begin.click().catch(() => {})
@@ -172,10 +170,8 @@ export class Person {
 
   /** Searches, retrying until the message is found. Returns the result's locator. */
   async search(words, message) {
-    const [search, found] = [
-      this.page.getByRole('searchbox'),
-      this.page.getByRole('navigation').getByRole('button', { name: message }),
-    ]
+    const search = this.page.getByRole('searchbox')
+    const found = this.page.getByRole('navigation').getByRole('button', { name: message })
     await until(`${this.name} finds ${words}`, async () => {
       await search.fill('')
       await search.fill(words)

@@ -9,9 +9,11 @@ import { onCleanup, until } from './harness.mjs'
 
 /** Starts a server that collects the payloads of a webhook at `/hook` and of Web Push at `/push`. */
 export async function startPushService() {
-  const [key, auth] = [createECDH('prime256v1'), randomBytes(16)]
+  const key = createECDH('prime256v1')
+  const auth = randomBytes(16)
   const keys = { p256dh: key.generateKeys('base64url'), auth: auth.toString('base64url') }
-  const [hooks, pushes] = [[], []]
+  const hooks = []
+  const pushes = []
   const server = http
     .createServer(async (request, response) => {
       const body = await buffer(request)
@@ -28,7 +30,9 @@ export async function startPushService() {
 
 /** Decrypts a message of one record (RFC 8291, section 3.4). */
 function decrypt(body, key, auth) {
-  const [salt, senderKey, record] = [body.subarray(0, 16), body.subarray(21, 86), body.subarray(86)]
+  const salt = body.subarray(0, 16)
+  const senderKey = body.subarray(21, 86)
+  const record = body.subarray(86)
   const info = Buffer.concat([Buffer.from('WebPush: info\0'), key.getPublicKey(), senderKey])
   const secret = hkdfSync('sha256', key.computeSecret(senderKey), auth, info, 32)
   const derive = (name, length) =>
@@ -114,10 +118,10 @@ export async function serviceWorkerOf({ context, url }) {
       worker.evaluate(async () => {
         const [notification] = await self.registration.getNotifications()
         return new Promise((resolve) => {
-          WindowClient.prototype.focus = async () => resolve('an open tab')
+          self.WindowClient.prototype.focus = async () => resolve('an open tab')
           self.clients.openWindow = async (path) => resolve(path)
           self.dispatchEvent(
-            Object.assign(new NotificationEvent('notificationclick', { notification }), {
+            Object.assign(new self.NotificationEvent('notificationclick', { notification }), {
               waitUntil() {},
             }),
           )

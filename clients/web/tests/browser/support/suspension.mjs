@@ -93,6 +93,7 @@ export async function halt(page) {
     const timer = setInterval(() => {
       if (globalThis.openTransactions.size > 0) return
       clearInterval(timer)
+      // eslint-disable-next-line no-debugger -- This is what suspends the page.
       debugger
     })
   }
