@@ -1,8 +1,11 @@
-//! Runs rustfmt, clippy, rustdoc and cargo-deny.
+//! Runs rustfmt, clippy, rustdoc, cargo-deny, Prettier and ESLint.
 
 use std::process::Stdio;
 
-use crate::subprocess;
+use crate::{subprocess, web};
+
+/// The npm package that has Prettier, ESLint and their settings.
+const LINT_PACKAGE: &str = "clients";
 
 /// Returns whether the code is formatted.
 pub(crate) fn check_formatting() -> bool {
@@ -42,11 +45,40 @@ pub(crate) fn check_dependencies() -> bool {
     }
 }
 
-/// Applies clippy's automatic fixes, then formats the code.
+/// Returns whether all TypeScript, JavaScript and Svelte is formatted and free of ESLint findings.
+pub(crate) fn check_javascript() -> bool {
+    install_javascript_tools()
+        && std::thread::scope(|scope| {
+            let eslint = scope.spawn(|| run_javascript_tool("eslint", &[]));
+            run_javascript_tool("prettier", &["--check"]) & eslint.join().unwrap_or(false)
+        })
+}
+
+/// Installs the locked versions. Unlike `npm ci`, this keeps a current installation and its caches.
+fn install_javascript_tools() -> bool {
+    let installed = web::npm(LINT_PACKAGE, &["install", "--no-save", "--prefer-offline"]);
+    if !installed {
+        eprintln!("failed: cannot install Prettier and ESLint; they need Node.js 20 and npm");
+    }
+    installed
+}
+
+fn run_javascript_tool(name: &str, options: &[&str]) -> bool {
+    let arguments = [&["run", "--silent", name, "--"], options].concat();
+    report_step(name, web::npm(LINT_PACKAGE, &arguments))
+}
+
+/// Applies the linters' automatic fixes, then formats the code.
 pub(crate) fn fix() -> bool {
     let clippy =
         ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
-    report_step("clippy", cargo(&clippy)) & report_step("formatting", cargo(&["fmt", "--all"]))
+    let mut passed = report_step("clippy", cargo(&clippy));
+    passed &= report_step("formatting", cargo(&["fmt", "--all"]));
+    if !install_javascript_tools() {
+        return false;
+    }
+    passed &= run_javascript_tool("eslint", &["--fix"]);
+    passed & run_javascript_tool("prettier", &["--write"])
 }
 
 fn cargo(arguments: &[&str]) -> bool {

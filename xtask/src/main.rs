@@ -55,7 +55,7 @@ enum Task {
         #[arg(long)]
         no_clippy: bool,
     },
-    /// Apply clippy's automatic fixes and format the code.
+    /// Apply the automatic fixes of clippy and ESLint, and format the code.
     Fix,
     /// Check only the deployment files: dashboards, alerts, runbooks, systemd units and Helm
     /// charts.
@@ -219,6 +219,7 @@ fn verify(quick: bool, no_clippy: bool) -> bool {
     if !quick {
         passed &= deploy::run_external_checks();
         passed &= lint::check_formatting();
+        passed &= lint::check_javascript();
         if !no_clippy {
             passed &= lint::check_clippy();
             passed &= lint::check_docs();
