@@ -31,6 +31,16 @@ impl AdminClient {
     ///
     /// # Errors
     /// [`RestError::InvalidConfig`] if no node is configured or the CA certificates are invalid.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(config: client::Config, operator_token: String)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let admin = client::AdminClient::new(&config, Some(operator_token))?;
+    /// admin.set_suspended(&chat::UserId::parse("mallory")?, true).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn new(config: &Config, token: Option<String>) -> Result<AdminClient, RestError> {
         Ok(AdminClient { rest: RestClient::new(config)?, token })
     }

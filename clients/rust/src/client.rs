@@ -38,6 +38,19 @@ pub async fn register(config: &Config, user: &UserId, password: &str) -> Result<
 ///
 /// # Errors
 /// A [`RestError`]. If the response is lost, the cluster may be left with an unused session.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example()
+/// # -> Result<(), Box<dyn std::error::Error>> {
+/// let config = client::Config::new(vec!["127.0.0.1:7400".parse()?], std::fs::read("ca.pem")?);
+/// let alice = chat::UserId::parse("alice")?;
+/// client::register(&config, &alice, "a long password").await?;
+/// let credentials = client::login(&config, &alice, "a long password", "laptop").await?;
+/// let (client, inbox) = client::Client::connect(config, credentials)?;
+/// # Ok(())
+/// # }
+/// ```
 pub async fn login(
     config: &Config,
     user: &UserId,
@@ -216,6 +229,24 @@ impl Client {
     /// A [`SendError`]. [`SendError::certainty`] tells whether the message may have been stored
     /// anyway. A client with a store returns [`SendError::Pending`] after the timeout and keeps
     /// trying.
+    ///
+    /// # Examples
+    /// A message that keeps its id is stored once, however often it is sent:
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// use client::{OutgoingMessage, SendError};
+    ///
+    /// let mut message = OutgoingMessage::text(bob, "Your order has shipped.");
+    /// message.message_id = Some(client::new_message_id());
+    /// let receipt = match client.send_message(message.clone()).await {
+    ///     Err(SendError::Unknown) => client.send_message(message).await?,
+    ///     result => result?,
+    /// };
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn send_message(&self, message: OutgoingMessage) -> Result<SendReceipt, SendError> {
         let future = self.submit(message)?;
         if !self.has_store {
@@ -233,6 +264,19 @@ impl Client {
     ///
     /// # Errors
     /// [`SendError::OutboxFull`] or [`SendError::Stopped`]. In both cases nothing was sent.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// use client::OutgoingMessage;
+    ///
+    /// let first = client.submit(OutgoingMessage::text(bob.clone(), "one"))?;
+    /// let second = client.submit(OutgoingMessage::text(bob, "two"))?;
+    /// assert!(first.await?.seq < second.await?.seq);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn submit(&self, message: OutgoingMessage) -> Result<SendFuture, SendError> {
         self.queue_send(message, None)
     }
@@ -314,6 +358,32 @@ impl Client {
     /// # Errors
     /// A [`RequestError`] if the cluster refuses the read or does not respond within
     /// [`Config::request_timeout`], or if the client is busy or stopped.
+    ///
+    /// # Examples
+    /// Read a conversation from its start:
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// use chat::Seq;
+    /// use client::{Consistency, HistoryQuery};
+    ///
+    /// let mut query = HistoryQuery {
+    ///     conversation: bob,
+    ///     after: Seq(0),
+    ///     before: None,
+    ///     limit: 100,
+    ///     consistency: Consistency::Linearizable,
+    /// };
+    /// loop {
+    ///     let page = client.history(query.clone()).await?;
+    ///     let Some(last) = page.messages.last() else { break };
+    ///     println!("read up to {} of {}", last.seq, page.last_seq.0);
+    ///     query.after = Seq(last.seq);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn history(&self, query: HistoryQuery) -> Result<MessagePage, RequestError> {
         let page = self.read_history(query).await?;
         #[cfg(feature = "mls")]
@@ -360,6 +430,17 @@ impl Client {
     ///
     /// # Errors
     /// A [`RestError`], with the code `name_taken` if a user or group with this id exists.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: client::Client)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let members = [chat::UserId::parse("bob")?, chat::UserId::parse("carol")?];
+    /// let created = client.create_group(None, "Hiking", &members, true).await?;
+    /// client.send(client::Recipient::Group(created.group), "Welcome!").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn create_group(
         &self,
         group: Option<&GroupId>,

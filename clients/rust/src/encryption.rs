@@ -92,6 +92,16 @@ impl Client {
     /// # Errors
     /// An [`EncryptError`]. After [`EncryptError::Pending`], the client keeps trying in the
     /// background.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// client.encrypt(bob.clone()).await?;
+    /// client.send(bob, "The cluster cannot read this.").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn encrypt(&self, to: Recipient) -> Result<(), EncryptError> {
         let (reply, result) = oneshot::channel();
         let conversation = to.conversation(&self.user);

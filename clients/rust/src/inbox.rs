@@ -54,6 +54,26 @@ impl Inbox {
     /// Calling this marks the previous item as processed: with
     /// [`Config::auto_confirm`](crate::Config::auto_confirm), a message or change is then confirmed
     /// as delivered.
+    ///
+    /// # Examples
+    /// Process what arrived while the device was offline:
+    ///
+    /// ```no_run
+    /// # async fn example(mut inbox: client::Inbox)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// use client::ClientEvent;
+    ///
+    /// while let Some(event) = inbox.next().await {
+    ///     match event {
+    ///         ClientEvent::Message(message) => println!("a message from {}", message.sender),
+    ///         ClientEvent::CaughtUp => break,
+    ///         ClientEvent::SessionEnded { reason } => return Err(reason.into()),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn next(&mut self) -> Option<ClientEvent> {
         self.confirm_last_item().await;
         let item = self.items.recv().await?;

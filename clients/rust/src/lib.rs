@@ -6,6 +6,34 @@
 //! under the same message id, until it is stored or the send timeout expires. A [`SendError`] says
 //! whether the message may have been stored anyway.
 //!
+//! # Example
+//!
+//! ```no_run
+//! use chat::UserId;
+//! use client::{Client, ClientEvent, Config, Recipient, login};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let config = Config::new(vec!["127.0.0.1:7400".parse()?], std::fs::read("ca.pem")?);
+//!     let credentials = login(&config, &UserId::parse("alice")?, "password", "laptop").await?;
+//!     let (client, mut inbox) = Client::connect(config, credentials)?;
+//!
+//!     // Read the inbox in a task of its own: a full inbox holds up the responses to sends.
+//!     let reader = tokio::spawn(async move {
+//!         while let Some(event) = inbox.next().await {
+//!             if let ClientEvent::Message(message) = event {
+//!                 println!("{}: {}", message.sender, message.body.unwrap_or_default().text);
+//!             }
+//!         }
+//!     });
+//!
+//!     let receipt = client.send(Recipient::User(UserId::parse("bob")?), "Hello!").await?;
+//!     println!("stored as message {}", receipt.seq.0);
+//!     client.stop().await;
+//!     Ok(reader.await?)
+//! }
+//! ```
+//!
 //! # Persistence
 //!
 //! A client started with a [`store`] ([`Client::connect_with_store`]) survives restarts. It

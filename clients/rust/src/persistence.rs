@@ -58,6 +58,27 @@ impl Client {
     ///
     /// # Errors
     /// A [`StartError`] if the configuration or the store cannot be used. Nothing was changed.
+    ///
+    /// # Examples
+    /// With the feature `sqlite`:
+    ///
+    /// ```no_run
+    /// # async fn example(config: client::Config, credentials: client::Credentials)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[cfg(feature = "sqlite")] {
+    /// use client::store::SqliteStore;
+    /// use client::{Client, OutgoingMessage, Recipient};
+    ///
+    /// let store = SqliteStore::open("alice.db".as_ref())?;
+    /// let (client, inbox) = Client::connect_with_store(config, credentials, Box::new(store))?;
+    /// let bob = Recipient::User(chat::UserId::parse("bob")?);
+    /// let sending = client.enqueue(OutgoingMessage::text(bob, "Written offline")).await?;
+    /// // If the process ends here, the next client on this store sends the message.
+    /// let receipt = sending.await?;
+    /// # }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn connect_with_store(
         config: Config,
         credentials: Credentials,

@@ -85,6 +85,18 @@ fn read_claims(token: &str) -> Option<(UserId, Timestamp)> {
 /// # Errors
 /// [`RestError::InvalidConfig`] without a callback, [`RestError::Unavailable`] if it fails, or the
 /// cluster's refusal of the token.
+///
+/// # Examples
+/// ```no_run
+/// # async fn example(mut config: client::Config)
+/// # -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn fetch_jwt_from_backend() -> std::io::Result<String> { Ok(String::new()) }
+/// config.token_callback = Some(client::TokenCallback::new(fetch_jwt_from_backend));
+/// let credentials = client::login_with_token(&config).await?;
+/// let (client, inbox) = client::Client::connect(config, credentials)?;
+/// # Ok(())
+/// # }
+/// ```
 pub async fn login_with_token(config: &Config) -> Result<Credentials, RestError> {
     let missing = || RestError::InvalidConfig("no token callback is configured".to_owned());
     let callback = config.token_callback.as_ref().ok_or_else(missing)?;
