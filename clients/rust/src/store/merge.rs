@@ -68,11 +68,17 @@ pub(super) fn merge_copies(
     if encryption_status::is_notice(received) {
         return Some(keep_notice(received.clone(), &stored, same));
     }
-    let (mut newer, older) = match (same, version_key(received) < version_key(&stored)) {
+    // A copy without a chain value comes from the outbox, and never replaces a node's.
+    let is_stale = (received.chain.is_empty() && !stored.chain.is_empty())
+        || version_key(received) < version_key(&stored);
+    let (mut newer, older) = match (same, is_stale) {
         (false, _) => return None,
         (true, true) => (stored, received.clone()),
         (true, false) => (received.clone(), stored),
     };
+    if newer.chain.is_empty() {
+        newer.chain.clone_from(&older.chain);
+    }
     // A message can be decrypted only once, and nodes have only the ciphertext. Retain the
     // decrypted body unless the message was deleted. A handshake cannot be deleted.
     let is_deleted = encryption_status::is_deleted(&newer)
@@ -100,11 +106,10 @@ fn keep_notice(
 
 /// Returns a key that increases as a message is updated. A copy from a lagging replica or an old
 /// page compares lower.
-fn version_key(message: &frames::Message) -> (bool, bool, u32, u64) {
-    let has_chain = !message.chain.is_empty();
-    let Some(state) = &message.state else { return (has_chain, false, 0, 0) };
+fn version_key(message: &frames::Message) -> (bool, u32, u64) {
+    let Some(state) = &message.state else { return (false, 0, 0) };
     let last = state.reactions.iter().map(|reaction| reaction.change).max().unwrap_or(0);
-    (has_chain, state.deleted, state.edits, last)
+    (state.deleted, state.edits, last)
 }
 
 /// Returns the seq of the message that a change applies to, if any.
