@@ -83,6 +83,8 @@ export class Engine {
   readonly #awaitingList = new Map<ConversationId, number>()
   /** The fetch of the list that is in flight, and whether another was asked for since it began. */
   #listSync: { conn: Connection | undefined; isStale: boolean } | undefined
+  /** No list has shown since the last welcome whether the cluster still has the stored messages. */
+  #isHistoryUnchecked = false
   #isFetchingRoles = false
   #stopped = false
   #timer: ReturnType<typeof setTimeout> | undefined
@@ -432,6 +434,7 @@ export class Engine {
         this.#caughtUp = true
         return frame
       case 'welcome':
+        this.#isHistoryUnchecked = true
         void this.#loadCrypto()
         return frame
       default:
@@ -606,10 +609,14 @@ export class Engine {
   async #onChannelHeads(heads: ChannelHead[]): Promise<void> {
     this.#scheduleListSync(LIST_DEBOUNCE_MS) // A head has no name and no preview.
     for (const { conversation, last } of heads) {
-      // The node lags, or the cluster was restored and has lost messages. A page shows which.
       const known = (await this.store.conversation(conversation))?.last ?? 0
-      if (known > last) this.dispatch({ kind: 'fetch', conversation, before: known + 1 })
+      this.#checkHistoryEnd(conversation, known, last)
     }
+  }
+
+  #checkHistoryEnd(conversation: ConversationId, known: number, reported: number): void {
+    // The node lags, or the cluster was restored and has lost messages. A page shows which.
+    if (known > reported) this.dispatch({ kind: 'fetch', conversation, before: known + 1 })
   }
 
   #scheduleListSync(delay: number): void {
@@ -689,6 +696,11 @@ export class Engine {
         if (seq > read) this.dispatch({ kind: 'read', conversation: id, seq })
       }
       if (unavailable) this.#scheduleListSync(LIST_RETRY_DELAY_MS)
+      if (this.#isHistoryUnchecked) {
+        this.#isHistoryUnchecked = unavailable
+        const known = new Map(rows.map((row) => [row.id, row.last]))
+        for (const { id, last } of all) this.#checkHistoryEnd(id, known.get(id) ?? 0, last)
+      }
     } catch {
       this.#scheduleListSync(LIST_RETRY_DELAY_MS)
     }

@@ -612,11 +612,15 @@ function hasNotice({ newDevices, encryption }: Message): boolean {
 }
 
 /**
- * Whether two copies have different chains: the cluster was restored from a backup, and the local
- * history is no longer the cluster's.
+ * Whether two copies are different messages: the cluster was restored from a backup, and the local
+ * history is no longer the cluster's. An own message has no chain until a node delivers it.
  */
 export function hasDiverged(old: Message | undefined, received: Message): boolean {
-  return !!old?.chain && !!received.chain && old.chain !== received.chain
+  if (!old) return false
+  if (old.chain && received.chain) return old.chain !== received.chain
+  // A node must not be able to hide a handshake under another message.
+  const hasHandshake = [old, received].some((copy) => isHandshake(copy) || hasNotice(copy))
+  return !hasHandshake && old.messageId !== received.messageId
 }
 
 /** Resets a conversation whose history was rewritten. Keeps the draft, the warnings and the outbox numbering. */

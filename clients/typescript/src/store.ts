@@ -658,7 +658,7 @@ async function applyRecord(
       for (const head of entry.heads) await applyHead(tx, head, entry.at)
       return
     case 'stored':
-      return applyStored(tx, entry, me)
+      return applyStored(tx, entry, me, rewritten)
     case 'tried':
       return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
     case 'failed':
@@ -889,11 +889,16 @@ async function applyMessages(
       while (messages[end]?.conversation === id) end += 1
       await preloadFor(tx, id, messages.slice(at, end))
     }
-    if (hasDiverged(await tx.messages.get(numbered(id, message.seq)), message)) {
+    let received = withOwnPeer(message, me)
+    const copy = await tx.messages.get(numbered(id, message.seq))
+    if (hasDiverged(copy, message)) {
       await discardHistory(tx, id, rewritten)
       rows.delete(id)
+    } else if (copy?.reactions.length && !page && !message.deleted && !message.encryption) {
+      // A replica that lags may deliver it again. Later reactions arrive as changes.
+      received = { ...received, reactions: copy.reactions }
     }
-    const stored = await putMessage(tx, withOwnPeer(message, me))
+    const stored = await putMessage(tx, received)
     const old = rows.get(id) ?? (await tx.conversations.get(id))
     const row = withMessage(old ?? newConversation(id, stored.peer), stored, me)
     rows.set(id, row)
@@ -1037,13 +1042,18 @@ async function applyStored(
   tx: Tables,
   entry: Extract<StoreRecord, { type: 'stored' }>,
   me: string,
+  rewritten: Set<ConversationId>,
 ): Promise<void> {
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
   // A copy of the message, or only its changes, can arrive before its acknowledgement.
   const original = toStoredMessage(sent, me, entry.seq, entry.at)
-  const copy = await tx.messages.get(numbered(sent.conversation, entry.seq))
+  let copy = await tx.messages.get(numbered(sent.conversation, entry.seq))
+  if (hasDiverged(copy, original)) {
+    await discardHistory(tx, sent.conversation, rewritten)
+    copy = undefined
+  }
   const message = copy
     ? { ...original, reactions: copy.reactions }
     : await withEarlyChanges(tx, original)
