@@ -54,7 +54,7 @@ fn stored_at(seq: u64) -> sent::Result {
 }
 
 /// Passes the node's end of each connection to the test.
-struct TestConnector(mpsc::Sender<FramedConnection>);
+pub(crate) struct TestConnector(pub(crate) mpsc::Sender<FramedConnection>);
 
 impl Connector for TestConnector {
     fn dial(&self, _: SocketAddr) -> BoxFuture<'static, Result<FramedConnection, DialError>> {

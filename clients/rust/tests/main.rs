@@ -7,3 +7,4 @@ mod channels;
 mod end_to_end;
 mod offline;
 mod over_network;
+mod sync_scripts;
