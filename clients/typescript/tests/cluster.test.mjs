@@ -81,7 +81,8 @@ async function collect(iterable) {
   return all
 }
 
-describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
+// This timeout names the test that hangs. The longer one in package.json ends the process, even in an endless loop.
+describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), 'synod-sdk-'))
     await writeFile(

@@ -31,7 +31,8 @@ export async function run(cwd, program, args, env = {}) {
 
 /** Starts a program in its own process group, which `stop` signals as a terminal would. */
 export function start(cwd, program, args, env = {}) {
-  const child = spawn(program, args, {
+  // The program must not outlive a test that is killed for its timeout.
+  const child = spawn('setpriv', ['--pdeathsig', 'KILL', program, ...args], {
     cwd,
     env: { ...process.env, ...env },
     detached: true,
