@@ -48,10 +48,10 @@ pub(crate) fn check_dependencies() -> bool {
 /// Returns whether all TypeScript, JavaScript and Svelte is formatted and free of ESLint findings.
 pub(crate) fn check_javascript() -> bool {
     install_javascript_tools()
-        && std::thread::scope(|scope| {
-            let eslint = scope.spawn(|| run_javascript_tool("eslint", &[]));
-            run_javascript_tool("prettier", &["--check"]) & eslint.join().unwrap_or(false)
-        })
+        && web::run_both(
+            || run_javascript_tool("eslint", &[]),
+            || run_javascript_tool("prettier", &["--check"]),
+        )
 }
 
 /// Installs the locked versions. Unlike `npm ci`, this keeps a current installation and its caches.

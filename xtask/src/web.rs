@@ -16,22 +16,36 @@ const CHROMIUM: &str = "/usr/bin/chromium";
 /// The directory whose contents are generated and committed.
 const GENERATED_DIR: &str = "clients/web/dist";
 
-/// Runs all steps, stopping at the first failure.
+const SDK: &str = "clients/typescript";
+const APP: &str = "clients/web";
+
+/// Runs all steps. The tests against a cluster run only if the others pass.
 pub(crate) fn run(built: Option<PathBuf>) -> bool {
-    let committed = read_generated();
     // The SDK's build comes first, because it generates code that the other scripts need.
-    let build_and_check =
-        |package| ["build", "check", "test"].iter().all(|script| npm(package, &["run", script]));
     has_browser()
-        && install("clients/typescript")
-        && build_and_check("clients/typescript")
-        && install("clients/web")
-        && build_and_check("clients/web")
-        && check_up_to_date(&committed, &read_generated())
+        && install(SDK)
+        && npm(SDK, &["run", "build"])
+        && run_both(|| npm(SDK, &["test"]), || npm(SDK, &["run", "check"]) && check_app())
         && built.or_else(build).is_some_and(|bin_dir| {
-            run_cluster_tests("clients/typescript", "test:cluster", &bin_dir)
-                && run_cluster_tests("clients/web", "browser", &bin_dir)
+            run_cluster_tests(SDK, "test:cluster", &bin_dir)
+                && run_cluster_tests(APP, "browser", &bin_dir)
         })
+}
+
+/// Builds, checks and unit-tests the application, and compares its build with the committed one.
+fn check_app() -> bool {
+    let committed = read_generated();
+    install(APP)
+        && ["build", "check", "test"].iter().all(|script| npm(APP, &["run", script]))
+        && check_up_to_date(&committed, &read_generated())
+}
+
+/// Runs two steps at the same time, and returns whether both passed.
+pub(crate) fn run_both(first: impl FnOnce() -> bool + Send, second: impl FnOnce() -> bool) -> bool {
+    std::thread::scope(|scope| {
+        let first = scope.spawn(first);
+        second() & first.join().unwrap_or(false)
+    })
 }
 
 fn browser() -> PathBuf {

@@ -1,5 +1,5 @@
 // A real three-node cluster on default settings, set up as an operator would. `SYNOD_BINARY` is the
-// program that runs it, on thirty ports from `SYNOD_PORT_BASE`. On an overloaded machine,
+// program that runs it, on thirty ports above `SYNOD_PORT_BASE`. On an overloaded machine,
 // `SYNOD_SHARDS` lowers the number of shards, and with it the work of idle nodes.
 
 import { execFile, spawn } from 'node:child_process'
@@ -22,9 +22,9 @@ const NODES = [1, 2, 3]
 const STARTUP_TIMEOUT_MS = 120_000
 
 /** Starts a cluster that ends with this process. Nodes are numbered from 1. */
-export async function startCluster() {
+export async function startCluster(portOffset) {
   const data = await mkdtemp(join(tmpdir(), 'synod-web-'))
-  const ports = NODES.map((node) => PORT_BASE + 10 * (node - 1))
+  const ports = NODES.map((node) => PORT_BASE + portOffset + 10 * (node - 1))
   const config = (node) => join(data, `node-${node}`, 'node.toml')
   const plainUrl = (node) => `http://localhost:${ports[node - 1] + 3}/`
   const env = { ...process.env, XDG_CONFIG_HOME: data, SYNOD_CTX: 'test' }

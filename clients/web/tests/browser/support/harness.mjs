@@ -24,6 +24,8 @@ export { passwordOf } from './people.mjs'
 export { until } from './until.mjs'
 
 const SCENARIO_TIMEOUT_MS = 120_000
+/** Suites run at the same time, so each has its own ports. */
+const PORT_OFFSETS = { chromium: 0, firefox: 30 }
 /** Messages in one frame of `sendBulk`. */
 const BULK_FRAME_MAX = 250
 /** Node.js 20 has no global WebSocket, so this is the one that the SDK uses. */
@@ -176,7 +178,7 @@ export async function runScenarios(selected, browserName) {
   describe(`the chat page in ${browserName}`, () => {
     before(async () => {
       browser = await openBrowser(browserName)
-      cluster = await startCluster()
+      cluster = await startCluster(PORT_OFFSETS[browserName])
       proxy = await startProxy(cluster.ports)
     })
     after(async () => {
