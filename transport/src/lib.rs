@@ -52,6 +52,7 @@ pub mod peer;
 mod public_certificates;
 mod reqwest_support;
 pub mod tls;
+mod token_bucket;
 pub mod web_transport_cert;
 
 pub use admission::ConnectionPermit;
@@ -66,4 +67,5 @@ pub use expiry::expires_at_ms;
 pub use memory_budget::{ClientMemory, MemoryReservation};
 pub use public_certificates::PublicCertificates;
 pub use tls::{ClientTls, ServerIdentity, TlsError};
+pub use token_bucket::TokenBucket;
 pub use web_transport_cert::BrowserIdentity;

@@ -13,6 +13,7 @@ use chat::{Asset, AssetCommand, AssetId, Digest, Holder, Outcome, Timestamp, Use
 use futures::stream::StreamExt as _;
 use proto::Problem;
 use ring::digest::{Context, SHA256};
+use runtime::byte_rate::ByteRateLimiter;
 use runtime::clock::Entropy;
 use shard::read::history::batch::read_each;
 use shard::read::query::{LocalShard, Recency};
@@ -265,6 +266,7 @@ impl AssetService {
     /// Reads the whole blob at a limited rate and returns whether it matches `sha256`.
     async fn verify_digest(&self, blob: &Blob, sha256: Digest) -> bool {
         let mut hash = Context::new(&SHA256);
+        let mut limiter = ByteRateLimiter::new(SCRUB_BYTES_PER_SECOND);
         let mut offset = 0;
         while offset < blob.bytes() {
             let remaining = usize::try_from(blob.bytes() - offset).unwrap_or(usize::MAX);
@@ -274,11 +276,7 @@ impl AssetService {
             };
             hash.update(&chunk);
             offset += length as u64;
-            sleep(
-                Duration::from_secs(1) * u32::try_from(length).unwrap_or(u32::MAX)
-                    / u32::try_from(SCRUB_BYTES_PER_SECOND).unwrap_or(u32::MAX),
-            )
-            .await;
+            limiter.throttle(length).await;
         }
         hash.finish().as_ref() == sha256.0
     }

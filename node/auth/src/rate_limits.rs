@@ -25,7 +25,7 @@ use self::admission::Admission;
 pub use self::admission::{OVERLOAD_RETRY_AFTER, SendPermits};
 use self::bucket::KeyedLimiter;
 pub(crate) use self::bucket::RemainingQuota;
-pub use self::bucket::TokenBucket;
+pub use self::bucket::SharedBucket;
 use self::password_attempts::PasswordAttempts;
 pub use self::password_attempts::{AttemptOrigin, address_digest};
 use super::tokens::Identity;
@@ -166,7 +166,7 @@ impl RateLimits {
 
     /// Returns the message rate limit of `user`, shared by all of the user's connections to this
     /// node.
-    pub fn send_bucket(&self, user: &UserId) -> Arc<TokenBucket> {
+    pub fn send_bucket(&self, user: &UserId) -> Arc<SharedBucket> {
         self.sends.bucket(user.clone())
     }
 

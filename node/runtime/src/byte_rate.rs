@@ -1,27 +1,26 @@
-//! Paces background reads, such as backups and scrubbing, so that they leave disk bandwidth for
-//! requests.
-
-use std::time::Duration;
+//! Paces background transfers, such as backups, scrubbing and snapshots, so that they leave
+//! bandwidth for requests.
 
 use tokio::time::{Instant, sleep_until};
+use transport::TokenBucket;
+
+/// Unused bandwidth is saved up for one part in this many of a second.
+const BURST_DIVISOR: u64 = 10;
 
 /// Limits throughput to a number of bytes per second.
-pub struct ByteRateLimiter {
-    bytes_per_second: u64,
-    ready_at: Instant,
-}
+#[derive(Debug)]
+pub struct ByteRateLimiter(TokenBucket);
 
 impl ByteRateLimiter {
-    /// Creates a limiter that has not been charged yet.
+    /// Creates a limiter that has saved nothing up.
     pub fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, ready_at: Instant::now() }
+        Self(TokenBucket::empty(bytes_per_second, bytes_per_second / BURST_DIVISOR, Instant::now()))
     }
 
-    /// Sleeps for the time that `bytes` take at the configured rate, less the time that the caller
-    /// has spent since the last call.
-    pub async fn throttle(&mut self, bytes: usize) {
-        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second.max(1);
-        self.ready_at = (self.ready_at + Duration::from_nanos(nanos)).max(Instant::now());
-        sleep_until(self.ready_at).await;
+    /// Charges `bytes` at once. The future completes when they are within the rate.
+    pub fn throttle(&mut self, bytes: usize) -> impl Future<Output = ()> + use<> {
+        let now = Instant::now();
+        self.0.charge(now, bytes as f64);
+        sleep_until(self.0.debt_paid_at(now).unwrap_or(now))
     }
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::rate_limits::TokenBucket;
+use auth::rate_limits::SharedBucket;
 use auth::tokens::Identity;
 use chat::ConversationId;
 use proto::{Problem, ProblemCode};
@@ -41,7 +41,7 @@ pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct AuthenticatedClient {
     pub(crate) identity: Identity,
     pub(crate) connection_id: String,
-    pub(crate) rate_limiter: Arc<TokenBucket>,
+    pub(crate) rate_limiter: Arc<SharedBucket>,
     /// The resume token for this device's next connection.
     pub(crate) resume: String,
     /// The client presented a resume token that cannot be used.
@@ -55,7 +55,7 @@ enum Phase {
     /// The token is being verified.
     Authenticating,
     /// The client is authenticated.
-    Open { identity: Identity, rate_limiter: Arc<TokenBucket> },
+    Open { identity: Identity, rate_limiter: Arc<SharedBucket> },
     /// No further input is handled and no further output is produced.
     Closed,
 }
@@ -247,7 +247,7 @@ impl Session {
         &mut self,
         now: Instant,
         identity: &Identity,
-        rate_limiter: &TokenBucket,
+        rate_limiter: &SharedBucket,
         request: ClientRequest,
     ) {
         match request {

@@ -1,14 +1,12 @@
 //! Per-address rate limiter for TLS and QUIC handshakes, each of which costs the node a signature
 //! before the client is authenticated.
-//!
-//! It uses the generic cell rate algorithm (GCRA, ITU-T I.371): one timestamp per recently active
-//! address, and no timer.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::TokenBucket;
 use crate::admission::address_bucket;
 
 /// Number of tracked addresses at which those with at least half of their burst left are dropped.
@@ -17,18 +15,14 @@ const ADDRESSES_MAX: usize = 65_536;
 
 #[derive(Debug)]
 pub(super) struct HandshakeLimiter {
-    /// Time between handshakes at the sustained rate.
-    interval: Duration,
-    /// Time to refill the whole burst.
-    refill_time: Duration,
-    /// When each address will have its full burst again.
-    full_at: Mutex<BTreeMap<IpAddr, Instant>>,
+    per_second: u64,
+    burst: u64,
+    by_address: Mutex<BTreeMap<IpAddr, TokenBucket>>,
 }
 
 impl HandshakeLimiter {
     pub(super) fn new(per_second: u32, burst: u32) -> Self {
-        let interval = Duration::from_secs(1) / per_second;
-        Self { interval, refill_time: interval * burst, full_at: Mutex::default() }
+        Self { per_second: per_second.into(), burst: burst.into(), by_address: Mutex::default() }
     }
 
     /// Charges one handshake to `address`. Returns false if it is over its limit.
@@ -37,22 +31,27 @@ impl HandshakeLimiter {
     /// rest is reserved for the real owner.
     pub(super) fn try_acquire(&self, now: Instant, address: IpAddr, validated: bool) -> bool {
         let address = address_bucket(address);
-        let tolerance = if validated { self.refill_time } else { self.refill_time / 2 };
-        let mut by_address = self.full_at.lock();
-        let full_at = by_address.get(&address).copied().unwrap_or(now).max(now) + self.interval;
-        if full_at - now > tolerance {
+        let half = self.burst.div_ceil(2);
+        let reserved = if validated { 0 } else { half };
+        let mut by_address = self.by_address.lock();
+        let tracked = by_address.get(&address).cloned();
+        let mut bucket = tracked.unwrap_or_else(|| TokenBucket::new(self.per_second, self.burst));
+        if bucket.available(now) <= reserved {
             return false;
         }
+        bucket.charge(now, 1.0);
         if by_address.len() >= ADDRESSES_MAX {
-            by_address.retain(|_, full_at| *full_at > now + self.refill_time / 2);
+            by_address.retain(|_, bucket| bucket.available(now) < half);
         }
-        by_address.insert(address, full_at);
+        by_address.insert(address, bucket);
         true
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test]
@@ -88,7 +87,7 @@ mod tests {
             let [high, low] = number.to_be_bytes();
             assert!(limiter.try_acquire(now, IpAddr::from([10, 0, high, low]), true));
         }
-        assert!(limiter.full_at.lock().len() <= ADDRESSES_MAX);
+        assert!(limiter.by_address.lock().len() <= ADDRESSES_MAX);
         assert!(!limiter.try_acquire(now, exhausted, true), "an exhausted address stays tracked");
     }
 }

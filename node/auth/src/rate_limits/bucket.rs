@@ -1,5 +1,4 @@
-//! Token buckets implemented with GCRA (ITU-T I.371), which needs one timestamp per key and no
-//! timer.
+//! One token bucket per key, such as a user or an address.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -9,40 +8,13 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use runtime::config::RateLimit;
 use tokio::time::Instant;
+use transport::TokenBucket;
 
 use super::{KEYS_MAX, RateLimitDecision, RateLimitError};
 
-/// The token bucket of one key.
+/// The token bucket of one key, shared by its requests and connections.
 #[derive(Debug)]
-pub struct TokenBucket(Mutex<GcraState>);
-
-#[derive(Debug)]
-struct GcraState {
-    interval: Duration,
-    /// How far the theoretical arrival time may run ahead of now.
-    tolerance: Duration,
-    /// When the bucket would be full again.
-    full_at: Option<Instant>,
-}
-
-impl GcraState {
-    fn new(rate: RateLimit) -> Self {
-        let RateLimit { per_second, burst } = rate;
-        assert!(per_second > 0 && burst > 0, "a rate or burst of zero would reject every request");
-        let interval = Duration::from_secs(1) / per_second;
-        Self { interval, tolerance: interval * (burst - 1), full_at: None }
-    }
-
-    /// Returns how far the theoretical arrival time is ahead of `now`, or an error if that exceeds
-    /// the tolerance.
-    fn ahead(&self, now: Instant) -> Result<Duration, RateLimitError> {
-        let ahead = self.full_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        match ahead.checked_sub(self.tolerance) {
-            None | Some(Duration::ZERO) => Ok(ahead),
-            Some(retry_after) => Err(RateLimitError { retry_after }),
-        }
-    }
-}
+pub struct SharedBucket(Mutex<TokenBucket>);
 
 /// The state of a bucket after a token was taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,16 +25,15 @@ pub struct RemainingQuota {
     pub full_in: Duration,
 }
 
-impl TokenBucket {
+impl SharedBucket {
     /// Creates a full bucket.
     pub fn new(rate: RateLimit) -> Self {
-        Self(Mutex::new(GcraState::new(rate)))
+        Self(Mutex::new(TokenBucket::new(rate.per_second.into(), rate.burst.into())))
     }
 
     /// Switches to a new rate. The time at which the bucket is full again does not change.
     fn set_rate(&self, rate: RateLimit) {
-        let mut gcra = self.0.lock();
-        *gcra = GcraState { full_at: gcra.full_at, ..GcraState::new(rate) };
+        self.0.lock().set_rate(rate.per_second.into(), rate.burst.into());
     }
 
     /// Takes one token.
@@ -70,13 +41,9 @@ impl TokenBucket {
     /// # Errors
     /// [`RateLimitError`] if the bucket is empty; nothing is taken then.
     pub fn take(&self, now: Instant) -> Result<RemainingQuota, RateLimitError> {
-        let mut gcra = self.0.lock();
-        let ahead = gcra.ahead(now)?;
-        let GcraState { interval, tolerance, full_at } = &mut *gcra;
-        *full_at = Some(now + ahead + *interval);
-        let count = (*tolerance - ahead).as_nanos() / interval.as_nanos().max(1);
-        let count = u64::try_from(count).unwrap_or(u64::MAX);
-        Ok(RemainingQuota { count, full_in: ahead + *interval })
+        let mut bucket = self.0.lock();
+        bucket.try_take(now).map_err(|retry_after| RateLimitError { retry_after })?;
+        Ok(RemainingQuota { count: bucket.available(now), full_in: bucket.full_in(now) })
     }
 
     /// Checks that a token is available, without taking it.
@@ -84,7 +51,7 @@ impl TokenBucket {
     /// # Errors
     /// [`RateLimitError`] if the bucket is empty.
     pub(super) fn check(&self, now: Instant) -> Result<(), RateLimitError> {
-        self.0.lock().ahead(now).map(|_| ())
+        self.0.lock().check(now).map_err(|retry_after| RateLimitError { retry_after })
     }
 }
 
@@ -96,7 +63,7 @@ pub(super) struct KeyedLimiter<K: Hash + Eq> {
 
 struct BucketTable<K: Hash + Eq> {
     rate: RateLimit,
-    buckets: LruCache<K, Arc<TokenBucket>>,
+    buckets: LruCache<K, Arc<SharedBucket>>,
 }
 
 impl<K: Hash + Eq> KeyedLimiter<K> {
@@ -114,13 +81,13 @@ impl<K: Hash + Eq> KeyedLimiter<K> {
         }
     }
 
-    pub(super) fn bucket(&self, key: K) -> Arc<TokenBucket> {
+    pub(super) fn bucket(&self, key: K) -> Arc<SharedBucket> {
         self.rate_and_bucket(key).1
     }
 
-    fn rate_and_bucket(&self, key: K) -> (RateLimit, Arc<TokenBucket>) {
+    fn rate_and_bucket(&self, key: K) -> (RateLimit, Arc<SharedBucket>) {
         let BucketTable { rate, buckets } = &mut *self.table.lock();
-        let new_bucket = || Arc::new(TokenBucket::new(*rate));
+        let new_bucket = || Arc::new(SharedBucket::new(*rate));
         let bucket = Arc::clone(buckets.get_or_insert(key, new_bucket));
         if buckets.len() > KEYS_MAX {
             buckets.pop_lru();
@@ -138,8 +105,8 @@ impl<K: Hash + Eq> KeyedLimiter<K> {
 mod tests {
     use super::*;
 
-    fn bucket(per_second: u32, burst: u32) -> TokenBucket {
-        TokenBucket::new(RateLimit { per_second, burst })
+    fn bucket(per_second: u32, burst: u32) -> SharedBucket {
+        SharedBucket::new(RateLimit { per_second, burst })
     }
 
     #[tokio::test]

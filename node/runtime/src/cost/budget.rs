@@ -7,6 +7,7 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
+use transport::TokenBucket;
 
 use super::Payer;
 use crate::config::{LimitsConfig, RateLimit};
@@ -33,32 +34,12 @@ pub fn cpu_charged() -> impl Iterator<Item = (&'static str, Duration)> {
     ["user", "backend", "anonymous"].into_iter().zip(times)
 }
 
-/// A token bucket that is charged after the fact, and can therefore be in debt.
-#[derive(Debug)]
-struct DebtBucket {
-    rate: RateLimit,
-    /// When all charges so far are paid off.
-    full_at: Instant,
-}
-
-impl DebtBucket {
-    fn charge(&mut self, now: Instant, tokens: f64) {
-        let refill_time = Duration::from_secs_f64(tokens / f64::from(self.rate.per_second));
-        self.full_at = self.full_at.max(now) + refill_time;
-    }
-
-    /// Returns when the bucket is out of debt, or `None` if it is now.
-    fn available_at(&self, now: Instant) -> Option<Instant> {
-        let burst_time = Duration::from_secs(self.rate.burst.into()) / self.rate.per_second;
-        (self.full_at > now + burst_time).then(|| self.full_at - burst_time)
-    }
-}
-
+/// These are charged after the fact, and can therefore be in debt.
 #[derive(Debug)]
 struct Buckets {
-    cpu: DebtBucket,
-    peak_cpu: DebtBucket,
-    log: DebtBucket,
+    cpu: TokenBucket,
+    peak_cpu: TokenBucket,
+    log: TokenBucket,
     /// When the task that began to wait last will wake.
     last_wake_at: Instant,
 }
@@ -90,7 +71,8 @@ impl Budget {
             }
         };
         let now = Instant::now();
-        let [cpu, peak_cpu, log] = rates(limits).map(|rate| DebtBucket { rate, full_at: now });
+        let [cpu, peak_cpu, log] =
+            rates(limits).map(|rate| TokenBucket::new(rate.per_second.into(), rate.burst.into()));
         let buckets = Some(Mutex::new(Buckets { cpu, peak_cpu, log, last_wake_at: now }));
         Self { buckets, cpu_used: Mutex::default(), cpu_metric }
     }
@@ -131,12 +113,12 @@ impl Budget {
     pub fn cpu_available_at(&self) -> Option<Instant> {
         let buckets = self.buckets.as_ref()?.lock();
         let now = Instant::now();
-        buckets.cpu.available_at(now).max(buckets.peak_cpu.available_at(now))
+        buckets.cpu.debt_paid_at(now).max(buckets.peak_cpu.debt_paid_at(now))
     }
 
     /// Returns when the payer is within `limits.log_bytes` again, or `None` if it is now.
     pub fn log_available_at(&self) -> Option<Instant> {
-        self.buckets.as_ref()?.lock().log.available_at(Instant::now())
+        self.buckets.as_ref()?.lock().log.debt_paid_at(Instant::now())
     }
 
     /// Returns whether the payer is above either limit.
@@ -210,7 +192,9 @@ impl Budgets {
         table.limits = *limits;
         for buckets in table.by_payer.iter().filter_map(|(_, budget)| budget.buckets.as_ref()) {
             let Buckets { cpu, peak_cpu, log, .. } = &mut *buckets.lock();
-            [cpu.rate, peak_cpu.rate, log.rate] = rates(limits);
+            for (bucket, rate) in [cpu, peak_cpu, log].into_iter().zip(rates(limits)) {
+                bucket.set_rate(rate.per_second.into(), rate.burst.into());
+            }
         }
     }
 }

@@ -8,17 +8,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use transport::TokenBucket;
 use transport::client_listener::{ConnectionMeter, ConnectionMeters, address_bucket};
 
 use super::{Budget, Budgets, CpuStopwatch, Payer};
 
 /// A connection counts as new until it has used this much CPU time, so that it can present a
 /// credential during a flood from its address.
-const GRACE_CPU_TIME: Duration = Duration::from_millis(2);
+const GRACE_CPU_MICROS: u64 = 2_000;
 /// Reading this many bytes also uses the grace up, because they are buffered before they cost time.
 const GRACE_BYTES: usize = 16 << 10;
-/// The grace returns at one part in this many of the time that passes, which covers keep-alive pings.
-const GRACE_REFILL_DIVISOR: u32 = 20_000;
+/// The grace returns at this rate, which covers keep-alive pings.
+const GRACE_MICROS_PER_SECOND: u64 = 50;
 /// How long an account pays for a connection after its last lease. Without an end, the holder of a
 /// revoked token could spend the account's share for ever.
 const LEASE_LINGER_TIME: Duration = Duration::from_secs(30);
@@ -39,8 +40,8 @@ struct MeterState {
     /// The budget of the account that last authenticated, and when a lease was last held.
     account: Option<(Arc<Budget>, Instant)>,
     lease: ConnectionLease,
-    grace_used: Duration,
-    measured_at: Instant,
+    /// In microseconds of CPU time.
+    grace: TokenBucket,
 }
 
 impl MeterState {
@@ -70,8 +71,7 @@ impl ConnectionMeters for Budgets {
             is_new: true,
             account: None,
             lease: ConnectionLease::default(),
-            grace_used: Duration::ZERO,
-            measured_at: Instant::now(),
+            grace: TokenBucket::new(GRACE_MICROS_PER_SECOND, GRACE_CPU_MICROS),
         })))
     }
 }
@@ -83,14 +83,13 @@ impl ConnectionMeter for HttpConnectionMeter {
         let time = stopwatch.finish();
         let now = Instant::now();
         let state = &mut *self.0.lock();
-        let refill = (now - std::mem::replace(&mut state.measured_at, now)) / GRACE_REFILL_DIVISOR;
-        state.grace_used = state.grace_used.saturating_sub(refill) + time;
+        state.grace.charge(now, time.as_secs_f64() * 1e6);
         state.budget(state.is_new).charge_cpu(time);
         match &mut state.account {
             Some((_, leased_at)) if Arc::strong_count(&state.lease.0) > 1 => *leased_at = now,
             Some((_, leased_at)) if now - *leased_at > LEASE_LINGER_TIME => {
                 state.account = None;
-                state.grace_used = Duration::ZERO;
+                state.grace = TokenBucket::new(GRACE_MICROS_PER_SECOND, GRACE_CPU_MICROS);
             }
             _ => {}
         }
@@ -98,8 +97,9 @@ impl ConnectionMeter for HttpConnectionMeter {
 
     fn paused_until(&self, read_bytes: usize) -> Option<Instant> {
         let mut state = self.0.lock();
-        state.grace_used += GRACE_CPU_TIME.mul_f64(read_bytes as f64 / GRACE_BYTES as f64);
-        let is_new = state.grace_used < GRACE_CPU_TIME;
+        let now = Instant::now();
+        state.grace.charge(now, GRACE_CPU_MICROS as f64 * read_bytes as f64 / GRACE_BYTES as f64);
+        let is_new = state.grace.available(now) > 0;
         let until = state.budget(is_new).queue_for_cpu();
         if until.is_none() {
             state.is_new = is_new;

@@ -1,6 +1,6 @@
 //! The session's handling of changes (edits, deletions, reactions), typing indicators and presence.
 
-use auth::rate_limits::TokenBucket;
+use auth::rate_limits::SharedBucket;
 use auth::tokens::Identity;
 use chat::{Change, ChangeMessage, ChangeNumber, Command, ConversationId, Outcome, UserId};
 use delivery::fanout::TypingEvent;
@@ -26,7 +26,7 @@ impl Session {
         &mut self,
         now: Instant,
         identity: &Identity,
-        rate_limiter: &TokenBucket,
+        rate_limiter: &SharedBucket,
         request: ChangeRequest,
     ) {
         let ChangeRequest { tag, conversation, seq, change_id, op } = request;

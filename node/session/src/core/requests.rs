@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use auth::rate_limits::TokenBucket;
+use auth::rate_limits::SharedBucket;
 use auth::tokens::Identity;
 use chat::{Command, CommitInfo, ConversationId, Outcome, Seq, UnreadableRanges};
 use proto::{Problem, ProblemCode};
@@ -26,7 +26,7 @@ impl Session {
         &mut self,
         now: Instant,
         identity: &Identity,
-        rate_limiter: &TokenBucket,
+        rate_limiter: &SharedBucket,
         message: SubmittedMessage,
     ) {
         let tag = message.request.tag;

@@ -106,7 +106,7 @@ impl Script {
         let now = Instant::now();
         let mut script = Self { session: Session::new(now, Some(("token".to_owned(), None))), now };
         assert!(matches!(script.session.poll_action(), Some(Action::Authenticate { .. })));
-        let rate_limiter = Arc::new(TokenBucket::new(runtime::config::RateLimit {
+        let rate_limiter = Arc::new(SharedBucket::new(runtime::config::RateLimit {
             per_second: 1000,
             burst: 1000,
         }));
@@ -427,7 +427,7 @@ async fn rate_limited_send_is_rejected_with_retry_after() {
     let mut script = Script { session: Session::new(now, Some(("token".to_owned(), None))), now };
     script.session.poll_action();
     let rate_limiter =
-        Arc::new(TokenBucket::new(runtime::config::RateLimit { per_second: 10, burst: 1 }));
+        Arc::new(SharedBucket::new(runtime::config::RateLimit { per_second: 10, burst: 1 }));
     let connection_id = "c".to_owned();
     let resume = String::new();
     let reset = false;

@@ -2,30 +2,22 @@
 //! not starve client traffic.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
-
-/// How much unused bandwidth may be saved up for a burst, as a duration.
-const BURST: Duration = Duration::from_millis(100);
+use runtime::byte_rate::ByteRateLimiter;
 
 type Chunks = BoxStream<'static, Result<Bytes, String>>;
 
 /// Limits byte streams to a combined rate. Clones share the limit.
 #[derive(Clone, Debug)]
-pub(super) struct BandwidthLimiter {
-    bytes_per_s: u64,
-    /// The time until which the bandwidth is already reserved.
-    reserved_until: Arc<Mutex<Option<Instant>>>,
-}
+pub(super) struct BandwidthLimiter(Arc<Mutex<ByteRateLimiter>>);
 
 impl BandwidthLimiter {
     pub(super) fn new(bytes_per_s: u64) -> Self {
         assert!(bytes_per_s > 0, "config validation rejects a rate of zero");
-        Self { bytes_per_s, reserved_until: Arc::default() }
+        Self(Arc::new(Mutex::new(ByteRateLimiter::new(bytes_per_s))))
     }
 
     /// Delays each chunk as needed to stay within the rate.
@@ -42,25 +34,17 @@ impl BandwidthLimiter {
 
     /// Reserves bandwidth for `bytes` and waits until the reservation ends.
     async fn acquire(&self, bytes: usize) {
-        let duration =
-            Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / self.bytes_per_s);
-        let now = Instant::now();
-        let until = {
-            let mut reserved_until = self.reserved_until.lock();
-            let start = reserved_until.map_or(now, |reserved_until| {
-                reserved_until.max(now.checked_sub(BURST).unwrap_or(now))
-            });
-            *reserved_until.insert(start + duration)
-        };
-        if until > now {
-            sleep_until(until).await;
-        }
+        let reserved = self.0.lock().throttle(bytes);
+        reserved.await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::future::join;
+    use tokio::time::Instant;
 
     use super::*;
 
