@@ -160,6 +160,11 @@ fn data_directory_is_exclusive_and_keeps_devices_across_runs() {
     };
     assert_eq!(run(), run());
     assert!(data.join("ca.pem").exists(), "a directory given with --data is kept");
+    for node in 1..=3 {
+        let log = std::fs::read_to_string(data.join(format!("node-{node}/node.log")));
+        let log = log.expect("the node has a log");
+        assert!(!log.contains(" ERROR "), "{log}");
+    }
 }
 
 /// Asserts that the directory and the ports of a running demo are refused to other processes.

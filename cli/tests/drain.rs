@@ -80,6 +80,7 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
         eventually("the node stops gracefully", || cluster.nodes[node - 1].has_exited());
         stop_times.push(stopping.elapsed());
         load.wait_for_acks(60);
+        assert_no_error_is_logged(&cluster);
         cluster.restart(node);
         load.wait_for_acks(20);
     }
@@ -89,4 +90,19 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     let (runtime, sent) = load.stop();
     assert_history(&runtime, &sent, &all, &ca);
     receivers.assert_delivered(&sent);
+
+    // Stop the whole cluster. The last node outlives its quorum.
+    cluster.nodes[0].terminate();
+    cluster.nodes[1].terminate();
+    eventually("node 3 is alone", || cluster.nodes[2].log().contains("quorum lost"));
+    cluster.nodes[2].terminate();
+    eventually("all nodes stop", || cluster.nodes.iter_mut().all(|node| node.has_exited()));
+    assert_no_error_is_logged(&cluster);
+}
+
+fn assert_no_error_is_logged(cluster: &TestCluster<'_>) {
+    for node in &cluster.nodes {
+        let log = node.log();
+        assert!(!log.contains(" ERROR "), "{log}");
+    }
 }

@@ -55,6 +55,7 @@ mod replica;
 mod snapshot;
 mod startup;
 mod stats;
+mod stop_gate;
 mod storage;
 mod threads;
 mod type_config;

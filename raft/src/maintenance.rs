@@ -165,9 +165,10 @@ fn take_snapshots(replicas: &[Arc<Replica>]) {
         replicas.iter().filter(|replica| is_snapshot_due(replica, EARLY_SNAPSHOT_DIVISOR))
     {
         let engine = replica.engine.clone();
+        let gate = replica.gate.clone();
         replica.runtime.spawn(async move {
             // `watch_engine` reports it if openraft has stopped.
-            let _ = engine.trigger().snapshot().await;
+            let _ = gate.call(engine.trigger().snapshot()).await;
         });
     }
 }
@@ -200,9 +201,10 @@ fn purge_log(replica: &Arc<Replica>) {
         return;
     }
     let engine = replica.engine.clone();
+    let gate = replica.gate.clone();
     let up_to = retain_from - 1;
     replica.runtime.spawn(async move {
         // `watch_engine` reports it if openraft has stopped.
-        let _ = engine.trigger().purge_log(up_to).await;
+        let _ = gate.call(engine.trigger().purge_log(up_to)).await;
     });
 }

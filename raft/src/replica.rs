@@ -26,6 +26,7 @@ use crate::progress::ProgressTracker;
 use crate::proposal::queue::{DiskSpace, ProposalQueue, ReplicaRole};
 use crate::proposal::read_index::ReadRounds;
 use crate::recovery::suspect_log::SuspectLogState;
+use crate::stop_gate::StopGate;
 use crate::storage::log_store::SharedLogState;
 use crate::storage::state_machine_handle::StateMachineHandle;
 use crate::type_config::{Engine, LeaderId, StoredMembership, TypeConfig, Vote, leader_id};
@@ -62,8 +63,8 @@ pub(crate) struct Replica {
     pub(crate) progress: Mutex<ProgressTracker>,
     /// Shutdown was requested, so it is not an error when openraft stops.
     pub(crate) shutting_down: AtomicBool,
-    /// openraft has stopped or is about to, so its metrics are ignored.
-    pub(crate) stopped: AtomicBool,
+    /// Closed once openraft has stopped or is about to. Its metrics are then ignored.
+    pub(crate) gate: StopGate,
     /// The term in which this replica is the leader, if any. Passed on to the state machine.
     pub(crate) leader_term: Arc<Mutex<Option<u64>>>,
 }
@@ -192,7 +193,7 @@ impl Replica {
     /// Propagates openraft's current state to the proposal queue, the state machine and the status
     /// watchers. Returns whether the group has no live leader.
     pub(crate) fn refresh_status(&self) -> bool {
-        if self.stopped.load(Ordering::Acquire) {
+        if self.gate.is_closed() {
             return false;
         }
         let view = self.engine_view();
@@ -225,7 +226,7 @@ impl Replica {
             in_joint_consensus: view.in_joint_consensus,
         };
         self.status.send_if_modified(|published| {
-            let changed = *published != status && !self.stopped.load(Ordering::Acquire);
+            let changed = *published != status && !self.gate.is_closed();
             if changed {
                 if status.leader.is_some() && status.leader != published.leader {
                     stats::LEADER_CHANGES.increment(1);
@@ -275,7 +276,7 @@ impl Replica {
 
     /// Marks the replica as stopped and fails queued and future proposals and reads.
     pub(crate) fn mark_stopped(&self) {
-        self.stopped.store(true, Ordering::Release);
+        self.gate.close();
         self.status.send_modify(|status| {
             status.leader = None;
             status.is_leader = false;
@@ -297,7 +298,7 @@ impl Replica {
         let Some(index) = self.state_machine.applied_index() else { return };
         let index = index.min(index_max);
         let trigger = self.engine.trigger();
-        if trigger.snapshot().await.is_err() {
+        if self.gate.call(trigger.snapshot()).await.is_err() {
             return;
         }
         let has_snapshot = |metrics: &openraft::RaftMetrics<TypeConfig>| {
@@ -306,7 +307,7 @@ impl Replica {
         let wait = self.engine.wait(Some(SNAPSHOT_TIMEOUT));
         if wait.metrics(has_snapshot, "snapshot covers the applied index").await.is_ok() {
             // `watch_engine` reports it if openraft has stopped.
-            let _ = trigger.purge_log(index).await;
+            let _ = self.gate.call(trigger.purge_log(index)).await;
         }
     }
 

@@ -23,6 +23,7 @@ use crate::proposal::read_index::ReadRounds;
 use crate::recovery::lost_state;
 use crate::recovery::suspect_log::SuspectLogState;
 use crate::replica::Replica;
+use crate::stop_gate::StopGate;
 use crate::storage::apply::StateMachineAdapter;
 use crate::storage::log_store::{LogStore, SharedLogState};
 use crate::storage::state_machine_handle::StateMachineHandle;
@@ -85,7 +86,9 @@ impl GroupStartup {
         let engine = engine
             .map_err(|e| FatalError::new(format!("cannot start raft for group {group}: {e}")))?;
         let schedule = inner.threads.dispatcher(group).schedule_fn();
-        queue.connect(propose_fn(engine.clone(), config.node.0, self.runtime.clone()), schedule);
+        let gate = StopGate::default();
+        let propose = propose_fn(engine.clone(), gate.clone(), config.node.0, self.runtime.clone());
+        queue.connect(propose, schedule);
         let replica = Arc::new(Replica {
             id: group,
             node: config.node,
@@ -108,7 +111,7 @@ impl GroupStartup {
             diverged: parking_lot::Mutex::default(),
             progress: parking_lot::Mutex::default(),
             shutting_down: AtomicBool::new(false),
-            stopped: AtomicBool::new(false),
+            gate,
             leader_term: Arc::default(),
         });
         start_replica(inner, &replica);
@@ -216,15 +219,17 @@ fn bootstrap_entry(members: &BTreeSet<NodeId>) -> Result<Entry, Error> {
 
 /// Returns the function through which the queue proposes entries. It calls openraft on the caller's
 /// thread, and spawns a task only if openraft's channel is full.
-fn propose_fn(engine: Engine, node: u64, runtime: Handle) -> ProposeFn {
+fn propose_fn(engine: Engine, gate: StopGate, node: u64, runtime: Handle) -> ProposeFn {
     Box::new(move |term, data, done| {
         let engine = engine.clone();
+        let gate = gate.clone();
         let mut write = eager::start(async move {
             // openraft rejects the entry before appending it if the leader has changed meanwhile.
             let leadership = leader_id(term, node);
+            let request = engine.write(data).with_leader(leadership).responder(done);
             // An error means that openraft has stopped. Dropping `done` has then notified the
             // queue.
-            let _ = engine.write(data).with_leader(leadership).responder(done).await;
+            let _ = gate.call(request.into_future()).await;
         });
         if futures::FutureExt::now_or_never(&mut write).is_none() {
             runtime.spawn(write);

@@ -15,7 +15,7 @@ use runtime::disk::{JOURNAL_DIR, TABLES_DIR};
 use shard::routing::peers::PeerClient;
 use tokio::time::{Instant, sleep};
 
-use crate::operations::{AdminBackend, has_caught_up};
+use crate::operations::{AdminBackend, ServingState, has_caught_up};
 
 /// The pause between two checks of the peers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,8 +82,12 @@ impl Monitor {
 async fn log_quorum(monitor: &Monitor) {
     let mut failed_checks = 0;
     let mut unreachable_checks = BTreeMap::new();
+    let has_stopped = |peer: &u64| monitor.peers.health(*peer).leaving;
     loop {
         sleep(CHECK_INTERVAL).await;
+        if monitor.node.serving_state() == ServingState::Stopping {
+            return;
+        }
         // A node catches up whether or not anything probes its readiness.
         has_caught_up(&*monitor.node);
         let unreachable: BTreeSet<u64> =
@@ -93,7 +97,10 @@ async fn log_quorum(monitor: &Monitor) {
             let checks: &mut u64 = unreachable_checks.entry(*peer).or_default();
             *checks += 1;
             if *checks == CHECKS_BEFORE_LOGGING {
-                tracing::warn!(peer, "a peer is unreachable");
+                match has_stopped(peer) {
+                    true => tracing::info!(peer, "a peer has stopped"),
+                    false => tracing::warn!(peer, "a peer is unreachable"),
+                }
             }
         }
         let shards = monitor.node.shards();
@@ -109,7 +116,11 @@ async fn log_quorum(monitor: &Monitor) {
             continue;
         }
         failed_checks += 1;
-        if failed_checks % CHECKS_BETWEEN_REMINDERS == CHECKS_BEFORE_LOGGING {
+        let is_announced = !unreachable.is_empty() && unreachable.iter().all(has_stopped);
+        if failed_checks == CHECKS_BEFORE_LOGGING && is_announced {
+            // The whole cluster may be stopping. If this node stays, the reminder is an error.
+            tracing::warn!(affected, stopped = ?unreachable, "quorum lost: other nodes were stopped");
+        } else if failed_checks % CHECKS_BETWEEN_REMINDERS == CHECKS_BEFORE_LOGGING {
             tracing::error!(
                 affected,
                 groups = shards.len(),

@@ -17,6 +17,8 @@ use crate::node_handle::NodeHandle;
 const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its leaderships and connections to move.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it stays at least, so that a heartbeat tells its peers that the stop is intended.
+const ANNOUNCEMENT_TIME: Duration = transport::peer::Config::HEARTBEAT_INTERVAL.saturating_mul(2);
 /// How often it checks for remaining sessions.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const _: () = assert!(SHUTDOWN_DRAIN_PERIOD.as_millis() < HANDOFF_TIMEOUT.as_millis());
@@ -33,10 +35,12 @@ impl RunningNode {
         }
         self.drain_period.send_replace(Some(SHUTDOWN_DRAIN_PERIOD));
         let handoff = async {
+            let announced = tokio::time::sleep(ANNOUNCEMENT_TIME);
             step_down(&self.node).await;
             while self.node.session_registry.session_count() > 0 {
                 tokio::time::sleep(SESSION_POLL_INTERVAL).await;
             }
+            announced.await;
             // Transfer any leaderships gained in the meantime.
             self.node.raft.transfer_all_leaderships().await;
         };

@@ -101,7 +101,10 @@ impl Replica {
         }
         for attempt in 0..CAMPAIGNS_MAX {
             let view = self.engine_view();
-            if self.has_new_leader(&view, outgoing) || !self.has_live_quorum() {
+            if self.gate.is_closed()
+                || self.has_new_leader(&view, outgoing)
+                || !self.has_live_quorum()
+            {
                 return;
             }
             metrics::counter!("raft_campaigns_total").increment(1);
@@ -122,7 +125,7 @@ impl Replica {
         }
         self.release_lease(view).await;
         // `watch_engine` reports it if openraft has stopped.
-        let _ = self.engine.trigger().elect(true).await;
+        let _ = self.gate.call(self.engine.trigger().elect(true)).await;
     }
 
     /// Campaigns in place of a transfer target that did not take over. The outgoing leader would
@@ -131,7 +134,7 @@ impl Replica {
     async fn take_over_transfer(&self, view: &EngineView) {
         let request = TransferLeaderRequest::new(view.vote, self.node.0, None);
         // `watch_engine` reports it if openraft has stopped.
-        let _ = self.engine.handle_transfer_leader(request).await;
+        let _ = self.gate.call(self.engine.handle_transfer_leader(request)).await;
     }
 
     /// Returns whether there is a live leader that is newer than `outgoing`.
@@ -160,7 +163,7 @@ impl Replica {
         const NO_NODE: u64 = u64::MAX;
         let request = TransferLeaderRequest::new(view.vote, NO_NODE, None);
         // `watch_engine` reports it if openraft has stopped.
-        let _ = self.engine.handle_transfer_leader(request).await;
+        let _ = self.gate.call(self.engine.handle_transfer_leader(request)).await;
     }
 
     /// Returns this replica's position in the campaign order of the live voters: by health, then
@@ -195,9 +198,10 @@ impl Replica {
         let view = self.engine_view();
         if alive && view.is_leader {
             let engine = self.engine.clone();
+            let gate = self.gate.clone();
             self.runtime.spawn(async move {
                 // `watch_engine` reports it if openraft has stopped.
-                let _ = engine.trigger().reset_backoff([node.0]).await;
+                let _ = gate.call(engine.trigger().reset_backoff([node.0])).await;
             });
         }
         if !alive && view.leader == Some(node) || alive && self.live_leader(&view).is_none() {
@@ -235,7 +239,7 @@ impl Replica {
         let view = leader_view()?;
         *self.leadership.transfer_target.lock() = Some((to, view.term));
         self.refresh_status();
-        let triggered = self.engine.trigger().transfer_leader(to.0).await;
+        let triggered = self.gate.call(self.engine.trigger().transfer_leader(to.0)).await;
         triggered.map_err(|_| Error::Stopped)?;
         self.wait_for_new_leader(view.current_leader_id(), self.config.election_timeout_min).await;
         if self.engine_view().is_leader && self.engine_view().term == view.term {

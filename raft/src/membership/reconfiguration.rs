@@ -162,7 +162,7 @@ impl Replica {
         };
         tracing::info!(group = %self.id, step, "changing group membership");
         let changed = self.engine.change_membership_if(change, RETAIN, [unchanged]);
-        match timeout(CHANGE_TIMEOUT, changed).await {
+        match timeout(CHANGE_TIMEOUT, self.gate.call(changed)).await {
             Ok(Ok(_)) => {
                 metrics::counter!("raft_membership_changes_total").increment(1);
                 self.refresh_status();

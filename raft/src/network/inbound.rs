@@ -101,7 +101,7 @@ impl Replica {
                 let last = append.entries.last().filter(|_| is_far_behind(&append));
                 let last = last.map(|entry| entry.log_id.index);
                 eager::start(async move {
-                    let response = replica.engine.append_entries(append).await;
+                    let response = replica.gate.call(replica.engine.append_entries(append)).await;
                     // Rejected entries are never applied, and the leader needs the response to back
                     // off to an earlier index.
                     let is_stored = matches!(response, Ok(Ok(_)));
@@ -129,7 +129,8 @@ impl Replica {
                 }
                 self.watch_transfer(*request.from_leader().leader_id());
                 self.spawn_handler(async move {
-                    let result = replica.engine.handle_transfer_leader(request).await;
+                    let result =
+                        replica.gate.call(replica.engine.handle_transfer_leader(request)).await;
                     result.map_or_else(|_| failure(STOPPED), |_| RpcResponse::TransferLeader)
                 })
             }
@@ -171,7 +172,8 @@ impl Replica {
         if self.lease_is_void(from, &view) {
             request.leadership_transfer_from = Some(view.vote);
         }
-        match self.engine.vote(self.suspect_log.filter_vote_request(request)).await {
+        match self.gate.call(self.engine.vote(self.suspect_log.filter_vote_request(request))).await
+        {
             Ok(response) => RpcResponse::Vote(response),
             Err(_) => failure(STOPPED),
         }
@@ -185,7 +187,11 @@ impl Replica {
             self.release_lease(&view).await;
         }
         let original = request.clone();
-        match self.engine.pre_vote(self.suspect_log.filter_vote_request(request)).await {
+        match self
+            .gate
+            .call(self.engine.pre_vote(self.suspect_log.filter_vote_request(request)))
+            .await
+        {
             Ok(response) => {
                 if lease_void && self.has_newer_log(&original, &response) {
                     let replica = self.clone();
@@ -202,8 +208,11 @@ impl Replica {
     async fn handle_log_query(&self, from: NodeId, query: VoteRequest) -> RpcResponse {
         // The sender's log may end before what it acknowledged, so let its match index go back.
         // The error is ignored: a replica that is not the leader has no progress to reset.
-        let _ = self.engine.trigger().allow_next_revert(&from.0, true).await;
-        self.engine.pre_vote(query).await.map_or_else(|_| failure(STOPPED), RpcResponse::Vote)
+        let _ = self.gate.call(self.engine.trigger().allow_next_revert(&from.0, true)).await;
+        self.gate
+            .call(self.engine.pre_vote(query))
+            .await
+            .map_or_else(|_| failure(STOPPED), RpcResponse::Vote)
     }
 
     /// Returns whether the candidate was rejected and this replica's log is more up to date, in

@@ -97,7 +97,7 @@ impl Replica {
         }
         let option =
             LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(ROUND_TIMEOUT);
-        let confirmed = self.engine.get_read_linearizer(option).await;
+        let confirmed = self.gate.call(self.engine.get_read_linearizer(option)).await;
         match confirmed {
             Ok(linearizer) => Ok(position(linearizer.read_log_id().log_id())),
             Err(error) if error.fatal().is_some() => Err(ReadError::Stopped),

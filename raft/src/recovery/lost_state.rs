@@ -202,7 +202,8 @@ impl Replica {
                 // The group may be idle. Append a blank entry so that the requester's next attempt
                 // succeeds.
                 let engine = self.engine.clone();
-                self.runtime.spawn(async move { drop(engine.write_blank().await) });
+                let gate = self.gate.clone();
+                self.runtime.spawn(async move { drop(gate.call(engine.write_blank()).await) });
             }
             return RpcResponse::Failure("behind".to_owned());
         }

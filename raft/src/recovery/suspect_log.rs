@@ -17,7 +17,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
@@ -159,12 +159,12 @@ impl Replica {
     /// ends.
     pub(crate) async fn verify_log(self: Arc<Self>, log: GroupLog) {
         let node = self.node;
-        while !self.stopped.load(Ordering::Acquire) {
+        while !self.gate.is_closed() {
             // Not from the metrics, which are empty until the engine has published them once.
             let state = self.engine.with_raft_state(move |state| {
                 (*state.vote_ref(), peers_to_query(state.membership_state.effective(), node))
             });
-            let Ok((vote, others)) = state.await else { return };
+            let Ok((vote, others)) = self.gate.call(state).await else { return };
             let last_rejected =
                 self.suspect_log.0.lock().as_ref().and_then(|progress| progress.last_rejected);
             let responses =

@@ -89,7 +89,8 @@ impl Replica {
         self.needs_snapshot(&header).await?;
         let snapshot =
             Snapshot { meta: header.meta(), snapshot: SnapshotContent::Staged(staging_id) };
-        let response = self.engine.install_full_snapshot(header.vote, snapshot).await;
+        let response =
+            self.gate.call(self.engine.install_full_snapshot(header.vote, snapshot)).await;
         let response = response.map_err(|_| Error::Stopped)?;
         metrics::counter!("raft_snapshots_received_total").increment(1);
         Ok(codec::encode_vote(&response.vote))
@@ -99,7 +100,7 @@ impl Replica {
     /// is greater but its index is not, because then the two histories conflict.
     async fn needs_snapshot(&self, header: &SnapshotHeader) -> Result<bool, Error> {
         let committed = self.engine.with_raft_state(|state| state.local_committed().copied());
-        let committed = committed.await.map_err(|_| Error::Stopped)?;
+        let committed = self.gate.call(committed).await.map_err(|_| Error::Stopped)?;
         let is_newer = committed.is_none_or(|committed| header.last > committed);
         if is_newer && committed.is_some_and(|committed| header.last.index <= committed.index) {
             return Err(Error::Refused(
