@@ -8,6 +8,7 @@ pub(crate) mod config;
 pub(crate) mod doctor;
 pub(crate) mod init;
 pub(crate) mod inspect;
+mod log_fields;
 pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod rotate_key;

@@ -95,9 +95,27 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     cluster.nodes[0].terminate();
     cluster.nodes[1].terminate();
     eventually("node 3 is alone", || cluster.nodes[2].log().contains("quorum lost"));
+    assert_failed_request_is_logged(&cluster, 3);
     cluster.nodes[2].terminate();
     eventually("all nodes stop", || cluster.nodes.iter_mut().all(|node| node.has_exited()));
     assert_no_error_is_logged(&cluster);
+}
+
+/// Signs in at a node without a quorum. The request is handled on the background runtime.
+fn assert_failed_request_is_logged(cluster: &TestCluster<'_>, node: usize) {
+    let node = &cluster.nodes[node - 1];
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate");
+    let client = http::Client::new(ClientTls::from_ca_pem(&ca).expect("PEM"));
+    let body = Some(r#"{"userId":"ann","password":"hunter2-hunter2"}"#.into());
+    let request =
+        client.request(http::Method::POST, node.client, "/v1/sessions?hunter2", None, body);
+    let response = tokio::runtime::Runtime::new().expect("a runtime").block_on(request);
+    assert_eq!(response.expect("the node responds").status, 503);
+    let parts = [r#"method=POST route="/v1/sessions" shard="#, " peer=", "request failed"];
+    eventually("one line names the route, the shard and the peer", || {
+        node.log().lines().any(|line| parts.iter().all(|part| line.contains(part)))
+    });
+    assert!(!node.log().contains("hunter2"));
 }
 
 fn assert_no_error_is_logged(cluster: &TestCluster<'_>) {

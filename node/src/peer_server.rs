@@ -11,6 +11,7 @@ use raft::{GroupId, NodeId, ProposeError, Raft};
 use runtime::wake_batcher::WakeBatcher;
 use shard::routing::peers::{bootstrap_status, encode_failure, encode_response, network_error};
 use shard::routing::rpc::RpcHandlers;
+use tracing::{Instrument as _, Span, field::Empty};
 use transport::peer::{Lane, PeerError, PeerHandler};
 
 /// Handles requests from other nodes.
@@ -54,12 +55,19 @@ impl PeerHandler for PeerServer {
             && !asset.asset.is_empty()
         {
             let assets = self.assets.clone();
-            return Box::pin(async move { assets.receive(asset, chunks).await });
+            let received = async move { assets.receive(asset, chunks).await };
+            return Box::pin(received.instrument(request_span("asset", NodeId(from))));
         }
         let chunks = chunks.map(|chunk| chunk.map_err(network_error)).boxed();
         let received = self.raft.receive_snapshot(NodeId(from), header, chunks);
         Box::pin(async move { received.await.map_err(|error| error.to_string()) })
     }
+}
+
+/// Returns the span of a request from another node. Raft messages and forwarded commands have none:
+/// they are on the path of every message, and their sender reports a failure.
+fn request_span(route: &str, from: NodeId) -> Span {
+    tracing::error_span!("rpc", route, from = from.0, shard = Empty, peer = Empty)
 }
 
 impl PeerServer {
@@ -101,7 +109,10 @@ impl PeerServer {
         match request {
             forward_request::Request::Propose(propose) => self.handle_propose(propose),
             forward_request::Request::Typed(request) => {
-                let response = self.handlers.dispatch(from, &request.name, request.body);
+                let span = request_span(&request.name, from);
+                let response =
+                    span.in_scope(|| self.handlers.dispatch(from, &request.name, request.body));
+                let response = response.instrument(span);
                 Box::pin(async move {
                     Ok(encode_response(forward_response::Response::Typed(response.await?)))
                 })

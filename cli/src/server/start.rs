@@ -27,6 +27,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt};
 
 use crate::server::args::StartArgs;
+use crate::server::log_fields::FirstValues;
 
 /// How long a node may take to stop gracefully after its parent process is gone. Also limits the
 /// runtime's shutdown.
@@ -144,7 +145,11 @@ fn init_logging(log: &LogConfig, queue: LogQueue) -> Result<SetLogFilter, Failur
         .map_err(|e| Failure::usage(format!("invalid log.filter `{}`: {e}", log.filter)))?;
     let (filter, handle) = tracing_subscriber::reload::Layer::new(filter);
     let layer = fmt::layer().with_writer(move || queue.clone());
-    let layer = if log.json { layer.json().boxed() } else { layer.with_ansi(false).boxed() };
+    let layer = if log.json {
+        layer.json().boxed()
+    } else {
+        layer.with_ansi(false).fmt_fields(FirstValues).boxed()
+    };
     let installed = tracing_subscriber::registry().with(filter).with(layer).try_init();
     installed.map_err(|e| Failure::internal(format!("cannot initialize logging: {e}")))?;
     Ok(Box::new(move |filter| {

@@ -69,6 +69,7 @@ use shard::routing::peers::PeerClient;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 pub use delete::DeletedAssetListener;
 pub use local::LocalBlobs;
@@ -250,6 +251,7 @@ impl AssetService {
     /// Spawns a task that is cancelled when the node shuts down.
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.deps.stop.clone();
+        let work = work.in_current_span();
         tokio::spawn(async move {
             stop.run_until_cancelled(work).await;
         });

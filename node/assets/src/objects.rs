@@ -25,6 +25,7 @@ use object_store::{GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 /// Minimum size of a part in a multipart upload. S3 requires at least 5 MiB for all but the last.
 const PART_BYTES: usize = 8 << 20;
@@ -132,7 +133,7 @@ impl ObjectStoreClient {
         let path = self.path_of(name);
         // Use a separate task, so that the upload is still aborted in the store if the caller is
         // dropped.
-        let transfer = tokio::spawn(async move {
+        let transfer = async move {
             let permit =
                 cancelled.run_until_cancelled(Arc::clone(&this.upload_permits).acquire_owned());
             let Some(_permit) = permit.await else { return Err(cancelled_error()) };
@@ -141,7 +142,8 @@ impl ObjectStoreClient {
             } else {
                 this.put_multipart(&path, bytes, source, &cancelled).await
             }
-        });
+        };
+        let transfer = tokio::spawn(transfer.in_current_span());
         transfer.await.map_err(|error| ObjectStoreError::Unavailable(error.to_string()))?
     }
 

@@ -20,6 +20,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument as _, Span};
 
 use crate::blocking::{AnyOutput, downcast, join_or_unwind};
 use crate::cost;
@@ -91,6 +92,7 @@ impl BackgroundRuntime {
             return body;
         }
         let background = self.clone();
+        let span = Span::current();
         let chunks = unfold(body.into_data_stream(), move |mut stream| {
             let background = background.clone();
             async move {
@@ -98,6 +100,7 @@ impl BackgroundRuntime {
                     background.run(async move { (stream.next().await, stream) }).await;
                 Some((chunk?, stream))
             }
+            .instrument(span.clone())
         });
         Body::from_stream(chunks)
     }
@@ -145,9 +148,9 @@ fn boxed<T: Send + 'static>(
     Box::pin(work.map(|output| Box::new(output) as AnyOutput))
 }
 
-/// Runs `work` as a task of `runtime`, at the cost of the current task's payer.
+/// Runs `work` as a task of `runtime`, in the current span and at the cost of the current task's payer.
 async fn run_on(runtime: &Handle, work: BoxFuture<'static, AnyOutput>) -> AnyOutput {
-    let work = cost::metered(cost::current_budget(), work);
+    let work = cost::metered(cost::current_budget(), work).in_current_span();
     join_or_unwind(AbortOnDropHandle::new(runtime.spawn(work))).await
 }
 

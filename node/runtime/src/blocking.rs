@@ -23,10 +23,11 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 async fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> AnyOutput {
     let budget = cost::current_budget();
+    let span = tracing::Span::current();
     // The thread itself charges, because it finishes the work even if the caller has gone.
     let charged = move || {
         let stopwatch = CpuStopwatch::start();
-        let output = work();
+        let output = span.in_scope(work);
         budget.inspect(|budget| budget.charge_cpu(stopwatch.finish()));
         output
     };

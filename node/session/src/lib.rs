@@ -69,6 +69,7 @@ use runtime::cost;
 use runtime::wake_batcher::WakeBatcher;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 use transport::{ConnectionHandler, FramedConnection};
 
 /// The current client addresses of the other nodes. Clients fail over to them when this node stops
@@ -154,7 +155,11 @@ impl Sessions {
             stop: self.stop.clone(),
             close: self.close.lock().clone(),
         };
-        cost::metered(None, driver::run(conn, context, signals)).map(move |()| drop(open))
+        // One span for the connection, because one for each frame would add to every message's cost.
+        let span = tracing::error_span!("chat", route = "/chat", transport = conn.kind.name());
+        cost::metered(None, driver::run(conn, context, signals))
+            .instrument(span)
+            .map(move |()| drop(open))
     }
 }
 

@@ -1,12 +1,16 @@
-//! Request ids, which connect an HTTP response to the node's log.
+//! Request ids and spans, which connect an HTTP response to the node's log.
 //!
 //! Every response has the header `X-Request-Id`, and every problem the same value as `request_id`.
 //! A well-formed id in the request is kept, so that a caller or a proxy can use its own.
+//!
+//! A request is handled in the span `http`. Code that fails to reach a shard fills in its fields `shard`
+//! and `peer`.
 
 use std::time::Duration;
 
 use axum::{
     body::{Body, to_bytes},
+    extract::MatchedPath,
     middleware::Next,
     response::Response,
 };
@@ -17,6 +21,7 @@ use hyper::{
 use parking_lot::Mutex;
 use proto::problem::Problem;
 use tokio::time::Instant;
+use tracing::{Instrument as _, Span, field::Empty};
 
 const HEADER: &str = "x-request-id";
 /// Longest id that is taken from a request.
@@ -26,7 +31,16 @@ const LOG_LINES_PER_SECOND_MAX: u32 = 20;
 
 /// Middleware that adds request ids on a listener other than the client listener.
 pub async fn with_request_id(request: Request<Body>, next: Next) -> Response {
-    tag(request, |request| next.run(request)).await
+    tag(request, |request| async { next.run(record_route(request)).await }).await
+}
+
+/// Adds the matched route to the request's span. The path itself may hold a secret, such as an
+/// invitation.
+pub(super) fn record_route(request: Request<Body>) -> Request<Body> {
+    if let Some(route) = request.extensions().get::<MatchedPath>() {
+        Span::current().record("route", route.as_str());
+    }
+    request
 }
 
 /// Adds the id of `request` to the response of `handle`, and logs it with a server error.
@@ -36,19 +50,24 @@ pub(super) async fn tag<B, F: Future<Output = Response>>(
 ) -> Response {
     let given = request.headers().get(HEADER).and_then(|id| id.to_str().ok());
     let id = given.filter(|id| is_well_formed(id)).map_or_else(generate, str::to_owned);
-    let method = request.method().clone();
-    let uri = request.uri().clone();
-    let (mut head, mut body) = handle(request).await.into_parts();
+    // The level keeps the span under every filter that shows a failure.
+    let span = tracing::error_span!(
+        "http",
+        request_id = id,
+        method = %request.method(),
+        route = Empty,
+        shard = Empty,
+        peer = Empty,
+    );
+    let (mut head, mut body) = handle(request).instrument(span.clone()).await.into_parts();
     if head.headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == Problem::MEDIA_TYPE) {
         // A problem is a JSON object that is already in memory. In response to HEAD it is absent.
         let problem = to_bytes(body, usize::MAX).await.unwrap_or_default();
         if head.status.is_server_error()
             && let Some(skipped) = admit_log_line()
         {
-            // Later segments may hold secrets, such as an invitation.
-            let path = uri.path().split('/').take(3).collect::<Vec<_>>().join("/");
             let problem = String::from_utf8_lossy(&problem);
-            tracing::warn!(request_id = id, %method, path, %problem, skipped, "request failed");
+            span.in_scope(|| tracing::warn!(%problem, skipped, "request failed"));
         }
         head.headers.remove(CONTENT_LENGTH);
         body = match problem.strip_suffix(b"}") {

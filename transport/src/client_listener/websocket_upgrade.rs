@@ -54,11 +54,13 @@ const RESUME_HEADER: &str = "synod-resume";
 /// The only WebSocket protocol version (RFC 6455).
 const WEBSOCKET_VERSION: &str = "13";
 
-/// Adds the `/chat` route to the caller's router.
+/// Adds the `/chat` route to the caller's router, and makes every route name itself in the log.
 pub(super) fn add_route(router: Router, state: &Arc<ListenerState>) -> Router {
     let route =
         on(MethodFilter::GET.or(MethodFilter::CONNECT), upgrade).fallback(method_not_allowed);
-    router.route("/chat", route.with_state(Arc::clone(state)))
+    router
+        .route("/chat", route.with_state(Arc::clone(state)))
+        .layer(tower::util::MapRequestLayer::new(super::request_id::record_route))
 }
 
 async fn method_not_allowed() -> Response {

@@ -263,6 +263,9 @@ impl Shards {
             match answer(shard.clone()).await {
                 // The shard was split or moved during the read, so look its slot up again.
                 Err(_) if shard.is_released() => {}
+                Err(QueryError::Store(error)) => {
+                    return Err(read_failed(R::NAME, &shard, &error));
+                }
                 result => return result.map_err(Problem::from),
             }
         }
@@ -324,6 +327,12 @@ impl Shards {
         let registered = self.0.registered.read();
         registered.is_empty() || registered.contains(name)
     }
+}
+
+/// Logs a storage error with the query and the shard that met it.
+fn read_failed(name: &str, shard: &LocalShard, error: &StoreError) -> Problem {
+    let span = tracing::error_span!("query", name, shard = shard.group().0);
+    span.in_scope(|| problems::from_store(error))
 }
 
 fn malformed(name: &str) -> Problem {

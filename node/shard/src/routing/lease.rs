@@ -64,7 +64,10 @@ impl MembershipLease {
     async fn wait_until_valid(&self) -> Result<(), RouteError> {
         let mut renewals = self.0.subscribe();
         let valid = renewals.wait_for(|at| at.is_some_and(|at| at.elapsed() < DURATION));
-        timeout(WAIT_TIMEOUT, valid).await.map(drop).map_err(|_| UNAVAILABLE)
+        timeout(WAIT_TIMEOUT, valid).await.map(drop).map_err(|_| {
+            super::peers::record_failure(raft::GroupId::META, None);
+            UNAVAILABLE
+        })
     }
 }
 

@@ -23,6 +23,7 @@ use raft::{GroupId, Network, NetworkError, NodeId, ProposeError};
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::{Metadata, Span};
 use transport::connection::{ATTEMPT_LIFETIME_MAX, KEEPALIVE_TIMEOUT};
 use transport::peer::{Direction, Lane, NodeHealth, NodeRejection, PeerError};
 
@@ -43,7 +44,7 @@ const _: () = assert!(
 /// Timeout for requests that a peer answers from memory.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The shortest time between two log lines about failed requests to one group.
+/// The shortest time between two log lines about one [`FailureSource`].
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The error code returned to peers while this node is not serving yet.
@@ -56,8 +57,25 @@ pub struct PeerClient {
     network: Arc<SetOnce<Arc<dyn PeerNetwork>>>,
     /// The bandwidth limit for outgoing snapshots. Set together with `network`.
     snapshot_limiter: Arc<OnceLock<BandwidthLimiter>>,
-    /// When a failed request to each group was last logged.
-    failures_logged_at: Arc<Mutex<BTreeMap<GroupId, Instant>>>,
+    /// When a failed request from each source was last logged.
+    failures_logged_at: Arc<Mutex<BTreeMap<FailureSource, Instant>>>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FailureSource {
+    group: GroupId,
+    /// The kind of request, so that the failures of background jobs do not hide those of clients.
+    span: Option<&'static str>,
+}
+
+/// Notes in the span of the current request where it has failed, for the log line that reports it.
+pub(crate) fn record_failure(group: GroupId, peer: Option<NodeId>) {
+    let span = Span::current();
+    span.record("shard", group.0);
+    match peer {
+        Some(peer) => span.record("peer", peer.0),
+        None => span.record("peer", "none"),
+    };
 }
 
 impl PeerClient {
@@ -123,21 +141,21 @@ impl PeerClient {
     }
 
     /// Logs that a `kind` of request to `group` has failed at the node `peer`, or found no node to
-    /// ask. An outage fails thousands, so most are left out.
+    /// ask. An outage fails thousands, so most are only [recorded](record_failure).
     pub(crate) fn log_failure(&self, kind: &str, group: GroupId, peer: Option<NodeId>) {
+        let source = FailureSource { group, span: Span::current().metadata().map(Metadata::name) };
         let mut logged_at = self.failures_logged_at.lock();
-        if logged_at.get(&group).is_some_and(|at| at.elapsed() < FAILURE_LOG_INTERVAL) {
-            return;
+        if logged_at.get(&source).is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
+            logged_at.insert(source, Instant::now());
+            let reason = match peer {
+                Some(_) => "no answer from the peer arrived or was applied in time",
+                None => "no node that could answer it is reachable",
+            };
+            let peer = peer.map(|peer| peer.0);
+            tracing::warn!(shard = group.0, peer, "a {kind} failed: {reason}");
         }
-        logged_at.insert(group, Instant::now());
-        match peer {
-            Some(peer) => {
-                tracing::warn!(%group, %peer, "a {kind} failed: no answer from the peer arrived or was applied in time")
-            }
-            None => {
-                tracing::warn!(%group, "a {kind} failed: no node that could answer it is reachable")
-            }
-        }
+        drop(logged_at);
+        record_failure(group, peer);
     }
 
     /// Returns the system clocks that the reachable peers last reported, in Unix milliseconds.

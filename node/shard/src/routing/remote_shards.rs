@@ -208,6 +208,7 @@ impl RemoteShards {
         let started_at = Instant::now();
         let time_left = deadline.saturating_duration_since(started_at);
         if time_left.is_zero() {
+            self.peers.log_failure("read", group, None);
             return Err(UNAVAILABLE);
         }
         let is_ignored = planted::bug(planted::Bug::MinIndexIgnored);
@@ -229,7 +230,13 @@ impl RemoteShards {
         let response = match response {
             Ok(response) => response,
             Err(PeerError::Refused(code)) if code == code::TOO_LARGE || code == code::MALFORMED => {
-                tracing::error!(%node, name, code, "a replica cannot answer a shard query");
+                tracing::error!(
+                    shard = group.0,
+                    peer = node.0,
+                    name,
+                    code,
+                    "a replica cannot answer a shard query"
+                );
                 return Err(UNAVAILABLE);
             }
             Err(error) => {

@@ -113,6 +113,7 @@ impl QueryServer {
     /// Returns this node's replica for a request, once it is as recent as the request demands.
     async fn find_replica(&self, header: RequestHeader) -> Option<LocalShard> {
         let RequestHeader { slot, group, min_index, read_barrier, .. } = header;
+        tracing::Span::current().record("shard", group);
         let holding = || self.local.holding_for_peer(slot, GroupId(group), min_index);
         if matches!(holding(), Holding::NotLocal) {
             return None;

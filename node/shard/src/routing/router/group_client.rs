@@ -17,7 +17,7 @@ use super::RouteError;
 use super::apply_cost::{self, ProposeFuture};
 use super::leader_cache::LeaderCache;
 use super::order::{LeaderTerm, OrderTicket, poll_until};
-use crate::routing::peers::PeerClient;
+use crate::routing::peers::{PeerClient, record_failure};
 
 /// How long a command may wait for a leader. It is longer than any failover, and shorter than the
 /// five seconds within which a node without a quorum must refuse a request.
@@ -80,7 +80,12 @@ impl Submission {
             let (target, future) = match first.take() {
                 Some(attempt) => attempt,
                 None => {
-                    poll_until(deadline, |waker| self.try_submit(waker)).await.ok_or(UNAVAILABLE)?
+                    let attempt = poll_until(deadline, |waker| self.try_submit(waker)).await;
+                    attempt.ok_or_else(|| {
+                        let LeaderTerm { group, leader, .. } = self.client.view().leader();
+                        self.client.peers.log_failure("write", group, leader);
+                        UNAVAILABLE
+                    })?
                 }
             };
             let result = future.await;
@@ -96,9 +101,11 @@ impl Submission {
                 Err(ProposeError::NotLeader { leader }) => leader,
                 Err(ProposeError::Unavailable) => return Err(failed(UNAVAILABLE)),
                 Err(ProposeError::Overloaded { retry_after }) => {
+                    record_failure(target.group, target.leader);
                     return Err(RouteError::Overloaded { retry_after });
                 }
                 Err(ProposeError::LowDiskSpace { node }) => {
+                    record_failure(target.group, Some(node));
                     return Err(RouteError::DiskFull { node });
                 }
                 Err(ProposeError::Unknown)
