@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{CUSTOM_BYTES_MAX, CUSTOM_DEPTH_MAX};
 
+/// `serde_json` reads an object with this key as something else, or fails, and so would an application
+/// that uses it.
+const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+
 /// The text of a valid JSON object, on one line. Key order and the spelling of numbers and strings
 /// are as the application wrote them. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +26,8 @@ pub enum CustomDataError {
     TooLarge,
     /// Nested deeper than [`CUSTOM_DEPTH_MAX`].
     TooDeep,
+    /// Has the key `$serde_json::private::RawValue`, at any depth.
+    ReservedKey,
 }
 
 impl fmt::Display for CustomDataError {
@@ -30,6 +36,7 @@ impl fmt::Display for CustomDataError {
             Self::NotAnObject => out.write_str("must be a JSON object"),
             Self::TooLarge => write!(out, "must be at most {CUSTOM_BYTES_MAX} bytes of JSON"),
             Self::TooDeep => write!(out, "must be nested at most {CUSTOM_DEPTH_MAX} levels deep"),
+            Self::ReservedKey => write!(out, "must not have the key `{RESERVED_KEY}`; rename it"),
         }
     }
 }
@@ -49,8 +56,18 @@ impl CustomData {
     /// the size limit.
     ///
     /// # Errors
-    /// If `text` is not a JSON object within the limits.
+    /// If `text` is not a JSON object within the limits, or has a reserved key.
     pub fn parse(text: &str) -> Result<Self, CustomDataError> {
+        let custom = Self::parse_stored(text)?;
+        custom.check_keys()?;
+        Ok(custom)
+    }
+
+    /// Like [`Self::parse`], but allows the reserved key, which rows and log entries of 0.1 may have.
+    ///
+    /// # Errors
+    /// If `text` is not a JSON object within the limits.
+    pub fn parse_stored(text: &str) -> Result<Self, CustomDataError> {
         let mut compact = String::with_capacity(text.len().min(CUSTOM_BYTES_MAX));
         let mut in_string = false;
         let mut escaped = false;
@@ -77,6 +94,24 @@ impl CustomData {
         }
     }
 
+    /// Checks that this is acceptable as new input.
+    ///
+    /// # Errors
+    /// [`CustomDataError::ReservedKey`], however the key is escaped.
+    pub fn check_keys(&self) -> Result<(), CustomDataError> {
+        let mut rest = self.as_str();
+        while let Some(quote) = rest.find('"') {
+            let mut strings =
+                serde_json::Deserializer::from_str(&rest[quote..]).into_iter::<String>();
+            let string = strings.next().and_then(Result::ok).ok_or(CustomDataError::NotAnObject)?;
+            rest = &rest[quote + strings.byte_offset()..];
+            if string == RESERVED_KEY && rest.starts_with(':') {
+                return Err(CustomDataError::ReservedKey);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the JSON text.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -92,6 +127,19 @@ impl fmt::Display for CustomData {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reserved_key_is_refused_only_as_a_key_of_new_input() {
+        for key in [RESERVED_KEY, &RESERVED_KEY.replace('V', "\\u0056")] {
+            for text in [r#"{"KEY" : 1}"#, r#"{"a":["\"",{"b":1,"KEY":"1"}],"a":2}"#] {
+                let text = text.replace("KEY", key);
+                assert_eq!(CustomData::parse(&text), Err(CustomDataError::ReservedKey), "{text}");
+                assert!(CustomData::parse_stored(&text).is_ok(), "{text}");
+            }
+            let text = r#"{"a":"KEY","KEY2":["KEY"],"\"KEY":1}"#.replace("KEY", key);
+            assert!(CustomData::parse(&text).is_ok(), "{text}");
+        }
+    }
 
     #[test]
     fn only_whitespace_between_tokens_changes() {

@@ -1,5 +1,5 @@
 //! Tests on the shipped defaults that no JSON overflows a node's stack, and that the key which
-//! `serde_json` reserves is an ordinary key.
+//! `serde_json` reserves is refused in custom data, but is ordinary text inside a string.
 
 use serde_json::json;
 
@@ -22,7 +22,7 @@ fn json_inside_a_string_is_never_parsed() {
     let (cluster, [api]) = start_default_cluster(&home);
     let key = &create_api_key(&cluster, "backend", &[]);
     let ann = &as_user(key, "ann");
-    let custom = json!({ KEY: nested(KEY, 15), "inner": { KEY: 7 } });
+    let custom = json!({ "text": nested(KEY, 15), "inner": [KEY] });
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         let escaped_key = KEY.replace('$', "\\u0024");
         for body in [nested(KEY, 110), nested(&escaped_key, 110), "[".repeat(150_000)] {
@@ -50,6 +50,17 @@ fn json_inside_a_string_is_never_parsed() {
         let message =
             json!({ "groupId": "team", "messageId": "m", "messageText": "hi", "custom": custom });
         let sent = ok("POST /v1/messages", ann, message).await;
+        let reserved = json!({ "inner": { KEY: 7 } });
+        for (request, token, mut body) in [
+            ("PUT /v1/admin/users/ann", key, json!({})),
+            ("POST /v1/groups", ann, json!({ "groupId": "other", "name": "Other", "members": [] })),
+            ("POST /v1/messages", ann, json!({ "groupId": "team", "messageId": "n" })),
+        ] {
+            body["custom"] = reserved.clone();
+            let (status, problem) = api.call(request, token, body).await;
+            assert_eq!(status, 400, "{request}: {problem}");
+            assert!(problem["detail"].to_string().contains(KEY), "{request}: {problem}");
+        }
         let conversation = sent["conversationId"].as_str().expect("an id");
         let cursor = start["cursor"].as_str().expect("a cursor");
         for (request, token, copies) in [

@@ -306,6 +306,11 @@ async fn the_rust_client_renews_tokens_and_changes_messages(app: &App) {
     let first = credentials.access_token.clone();
     let (client, mut inbox) = Client::connect(config, credentials).expect("valid");
     let bob = Recipient::User(UserId::parse("bob").expect("valid"));
+    let reserved = CustomData::parse_stored(r#"{"$serde_json::private::RawValue":7}"#);
+    let reserved =
+        OutgoingMessage::text(bob.clone(), "hi").with_custom(reserved.expect("an object"));
+    let refused = client.send_message(reserved).await.expect_err("the key is reserved");
+    assert!(format!("{refused:?}").contains("must not have the key"), "{refused:?}");
     let custom = r#"{"z":1.0,"a":[]}"#;
     let outgoing = OutgoingMessage::text(bob, "helo");
     let outgoing = outgoing.with_custom(CustomData::parse(custom).expect("an object"));

@@ -98,7 +98,7 @@ pub(crate) fn custom_field(
     field: &'static str,
     text: &str,
 ) -> Result<Option<chat::CustomData>, DecodeError> {
-    let custom = (!text.is_empty()).then(|| chat::CustomData::parse(text));
+    let custom = (!text.is_empty()).then(|| chat::CustomData::parse_stored(text));
     custom.transpose().map_err(DecodeError::for_field(field))
 }
 

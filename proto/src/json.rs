@@ -1,9 +1,9 @@
 //! Parses JSON. All other modules call this one instead of `serde_json`'s parser.
 //!
 //! With the feature `raw_value`, which axum turns on, the `Deserialize` of [`Value`] gives the key
-//! `$serde_json::private::RawValue` a meaning: it parses that key's string as JSON, with a new depth
-//! limit. A small document can then overflow the stack. Here every key is an ordinary key, and a
-//! document has fewer than 128 levels.
+//! `$serde_json::private::RawValue` a meaning: it parses that key's string as JSON, and fails if it is
+//! anything else. New custom data may not have that key, but what version 0.1 stored may. So here every
+//! key is an ordinary key, and a document has fewer than 128 levels.
 //!
 //! A field or an item that holds any JSON must be an [`AnyValue`]. `cargo xtask verify` enforces this
 //! for fields, and a debug assertion for collections.
@@ -12,13 +12,13 @@ use std::any::{Any, TypeId, type_name};
 use std::fmt;
 
 use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::ser::{Error as _, SerializeMap as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 /// The start of every key that `serde_json` gives a meaning.
 const RESERVED_PREFIX: &str = "$serde_json::private::";
-/// The name under which `serde_json` passes JSON text through a serializer.
-const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
 /// The length of a `\uXXXX` escape.
 const ESCAPE_BYTES: usize = 6;
 
@@ -147,22 +147,39 @@ pub fn is_safe_for_value(text: &str) -> bool {
     from_str::<Value>(text).is_ok() && is_safe(text)
 }
 
-/// Serializes the JSON document `text`. A serializer that writes text copies it unchanged.
+/// Serializes the JSON document `text`. A serializer that writes text copies it unchanged, except that
+/// the objects around a reserved key lose their whitespace and the needless escapes in their keys.
 ///
 /// # Errors
 /// If `text` is not valid JSON, or the serializer fails.
 pub fn serialize_raw<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    use serde::ser::{Error as _, SerializeStruct as _};
-    // `json!` and `to_value` would parse the text with the `Deserialize` of `Value`. `S::Ok` is
-    // not `'static`, so it has no `TypeId`.
-    if type_name::<S::Ok>() == type_name::<Value>() {
-        return from_str::<Value>(text).map_err(S::Error::custom)?.serialize(serializer);
+    if let Ok(raw) = serde_json::from_str::<&RawValue>(text) {
+        return raw.serialize(serializer);
     }
-    serde_json::from_str::<IgnoredAny>(text).map_err(S::Error::custom)?;
-    // This is how a `RawValue` serializes. That type refuses a document that has the key itself.
-    let mut raw = serializer.serialize_struct(RAW_VALUE_KEY, 1)?;
-    raw.serialize_field(RAW_VALUE_KEY, text)?;
-    raw.end()
+    // Parsing first bounds the depth of the recursion.
+    from_str::<Value>(text).map_err(S::Error::custom)?;
+    ValidText(text.trim_start()).serialize(serializer)
+}
+
+/// Valid JSON that is serialized piece by piece, because a [`RawValue`] refuses the reserved key.
+struct ValidText<'a>(&'a str);
+
+impl Serialize for ValidText<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if let Ok(raw) = serde_json::from_str::<&RawValue>(self.0) {
+            return raw.serialize(serializer);
+        }
+        let items = raw_items(self.0);
+        if self.0.starts_with('[') {
+            return serializer.collect_seq(items.into_iter().map(ValidText));
+        }
+        let mut object = serializer.serialize_map(None)?;
+        for field in items.chunks_exact(2) {
+            let key: String = from_str(field[0]).map_err(S::Error::custom)?;
+            object.serialize_entry(&key, &ValidText(field[1]))?;
+        }
+        object.end()
+    }
 }
 
 /// Parses a client's JSON, reading each unpaired UTF-16 surrogate escape as U+FFFD.
@@ -248,16 +265,42 @@ mod tests {
                     let mut written = Vec::new();
                     serialize_raw(&text, &mut serde_json::Serializer::new(&mut written))
                         .expect("valid");
-                    assert_eq!(written, text.as_bytes());
+                    assert_eq!(parse(&written).expect("valid"), expected);
                     let outer = format!(r#"{{"{key}":{text},"custom":{text}}}"#);
                     assert_eq!(raw_field(outer.as_bytes(), "custom").as_ref(), Some(&text));
                     assert_eq!(raw_items(&format!("[{text},{text}]")), [&text, &text]);
-                    assert_eq!(chat::CustomData::parse(&text).expect("valid").as_str(), text);
+                    assert_eq!(
+                        chat::CustomData::parse_stored(&text).expect("valid").as_str(),
+                        text
+                    );
                 }
                 assert_eq!(from_value::<Value>(expected.clone()).expect("valid"), expected);
                 assert_eq!(from_value::<AnyValue>(expected.clone()).expect("valid").0, expected);
             }
         }
+    }
+
+    #[test]
+    fn serde_json_refuses_a_raw_value_inside_another() {
+        for key in ["$serde_json::private::RawValue", "\\u0024serde_json::private::RawValue"] {
+            let wrap = |inner: &str| format!(r#"[{{ "{key}":{}}}]"#, json!(inner));
+            let once = wrap("1");
+            assert!(serde_json::from_str::<&RawValue>(&once).is_err());
+            assert!(serde_json::from_str::<Value>(&wrap(&once)).is_err());
+            // It still misreads a single one, which is why `AnyValue` exists.
+            assert_eq!(serde_json::from_str::<Value>(&once).expect("valid"), json!([1]));
+        }
+    }
+
+    #[test]
+    fn stored_text_with_the_reserved_key_keeps_its_order_and_numbers() {
+        let text =
+            r#"{"z":1.50,"a":[{"KEY":{"KEY":"\u005b"},"n":123456789012345678901234},[]],"z":{}}"#;
+        let text = text.replace("KEY", "$serde_json::private::RawValue");
+        let mut written = Vec::new();
+        serialize_raw(&text, &mut serde_json::Serializer::new(&mut written)).expect("valid");
+        assert_eq!(str::from_utf8(&written), Ok(&*text));
+        assert!(serialize_raw(&text[..text.len() - 1], serde_json::value::Serializer).is_err());
     }
 
     #[test]

@@ -310,13 +310,18 @@ impl SendPipeline {
 }
 
 /// Refuses text that would be slow to display. A reaction is too short for that.
+///
+/// Also refuses a reserved key in custom data. Binary frames share their decoder with stored messages,
+/// which may have one.
 fn check_text(command: &Command) -> Result<(), Problem> {
     match command {
         Command::Send(SendMessage { body, .. }) => {
+            body.custom.iter().try_for_each(chat::CustomData::check_keys)?;
             check_graphemes("messageText", &body.text)?;
             body.attachment_uris.iter().try_for_each(|uri| check_graphemes("attachmentURI", uri))
         }
         Command::Change(ChangeMessage { op: MessageOp::Edit(edit), .. }) => {
+            edit.metadata.custom.iter().flatten().try_for_each(chat::CustomData::check_keys)?;
             check_graphemes("messageText", edit.text.as_deref().unwrap_or_default())
         }
         _ => Ok(()),

@@ -148,7 +148,10 @@ fn starts() -> impl Strategy<Value = BTreeMap<ConversationId, chat::Seq>> {
 
 fn backend_command() -> impl Strategy<Value = UserCommand> {
     use proptest::option::of;
-    let custom = Just(chat::CustomData::parse(r#"{"a":1.0}"#).expect("an object"));
+    let custom = Just(
+        chat::CustomData::parse_stored(r#"{"$serde_json::private::RawValue":1.0}"#)
+            .expect("an object"),
+    );
     prop_oneof![
         (of(text(20)), of(text(20)), of(of(custom)), of(text(60))).prop_map(
             |(application_issuer, display_name, custom, password_hash)| {

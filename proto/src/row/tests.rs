@@ -161,7 +161,7 @@ proptest! {
     ) {
         let signed_out_at = last_seen;
         let origin = crate::convert::account_origin(issuer, joined.0 % 2 == 0);
-        let custom = Some(chat::CustomData::parse(r#"{"a":1.0}"#).expect("an object"));
+        let custom = Some(chat::CustomData::parse_stored(r#"{"$serde_json::private::RawValue":1.0}"#).expect("an object"));
         let issuer_name = Some(chat::IssuerName { name: display_name.clone(), issued_at: last_seen });
         let evicted_devices = seen.clone();
         let known_addresses = addresses.into_iter().map(chat::AddressDigest).collect();

@@ -1,5 +1,5 @@
-//! Checks that the product never uses the `Deserialize` of `serde_json::Value`, whose recursion has
-//! no bound (see `proto/src/json.rs`). Clippy can forbid a function, but not a trait implementation.
+//! Checks that the product never uses the `Deserialize` of `serde_json::Value`, which misreads
+//! one key (see `proto/src/json.rs`). Clippy can forbid a function, but not a trait implementation.
 
 use super::purity::contains_word;
 use crate::finding::Finding;
