@@ -60,9 +60,9 @@ impl LatestHealth {
         *self.0.lock()
     }
 
-    /// Clears a stale report, except for the journal position.
+    /// Clears a stale report, except for the journal position and whether the node meant to stop.
     pub(super) fn reset(&self) {
-        self.store(NodeHealth::default());
+        self.store(NodeHealth { leaving: self.load().leaving, ..NodeHealth::default() });
     }
 
     /// Lowers the remembered journal position, which otherwise only grows.
