@@ -1,9 +1,9 @@
 //! An embedded node: the same components that [`run`](crate::run()) wires together, on a journal,
-//! tables, clock, entropy and peer transport that the caller provides. The simulator runs whole
-//! nodes this way.
+//! tables, clock, entropy and peer transport that the caller provides. The simulator and the
+//! tests of features run whole nodes this way.
 //!
 //! An embedded node must behave exactly like a real one; only the implementations behind those
-//! traits differ. It has no listeners, certificates or metrics.
+//! traits differ. It has no sockets, certificates or metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -45,6 +45,7 @@ use store::{BlobStore, Journal};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 use transport::FramedConnection;
+use transport::client_listener::MemoryListener;
 use transport::peer::PeerHandler;
 
 use crate::node_handle::NodeHandle;
@@ -80,6 +81,16 @@ pub struct Environment {
     pub remote_events_retention: Option<Duration>,
     /// The schedule of replica comparisons.
     pub digest_schedule: DigestSchedule,
+}
+
+/// What [`EmbeddedNode::serve_http`] needs besides the [`Environment`].
+pub struct HttpEnvironment {
+    /// Takes the place of the plain HTTP port.
+    pub clients: MemoryListener,
+    /// Takes the place of the operations port.
+    pub operations: MemoryListener,
+    /// The store for the search index.
+    pub search_index: BlobStore,
 }
 
 /// An embedded node that is opened but not yet running.
@@ -134,6 +145,7 @@ impl EmbeddedNode {
         if let Some(mailboxes) = mailboxes {
             node.session_registry = SessionRegistry::new(mailboxes);
         }
+        node.local_clock = Arc::clone(&clock);
         node.event_buffer = EventBuffer::new(remote_events_retention);
         node.digests = DigestService::new(raft.clone(), node.id, digests);
         let digests = node.digests.clone();
@@ -143,7 +155,6 @@ impl EmbeddedNode {
             node,
             tables: Arc::clone(&view.tables),
             assets: LocalBlobs::new(blobs),
-            // Search runs on blocking threads, which a simulation seed cannot control.
             search: None,
             uploads: Arc::default(),
             descriptors: Default::default(),
@@ -177,8 +188,21 @@ impl EmbeddedNode {
         self.view.clone()
     }
 
+    /// Runs all services of a real node until `shutdown` is cancelled, then stops gracefully. The
+    /// node's key and its backups are real files, so the configured data directory must exist.
+    ///
+    /// # Errors
+    /// If the node cannot start or has to stop.
+    pub fn serve_http(
+        mut self,
+        environment: HttpEnvironment,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move { self.running.run_in_memory(environment, shutdown).await })
+    }
+
     /// Joins the cluster, passes the client-facing handle to `ready`, and runs until the node
-    /// fails.
+    /// fails. It touches no file, and so has no backups, search or operator API.
     pub async fn run(mut self, ready: impl FnOnce(ClientGateway) + Send) -> Error {
         let serve = async {
             let (access, meta) = match self.running.join().await {

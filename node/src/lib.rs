@@ -16,14 +16,14 @@
 //! 5. Before the node stops, `run/shutdown.rs` moves leaderships and connections to other nodes.
 //!
 //! [`EmbeddedNode`] assembles the same components on a journal, tables, clock, entropy and peer
-//! transport that the caller provides. The simulator runs whole nodes this way.
+//! transport that the caller provides. The simulator and the tests run whole nodes this way.
 //!
 //! # Invariants
 //!
 //! * The client listener starts only after the shards have, and storage is closed only after all
 //!   writers have stopped.
 //! * If a Raft group or a long-running task fails, the process exits with the reason.
-//! * An embedded node behaves like a real one, but has no listeners, certificates or metrics.
+//! * An embedded node behaves like a real one, but has no sockets, certificates or metrics.
 
 mod embedded;
 #[cfg(feature = "fuzzing")]
@@ -44,8 +44,11 @@ pub use runtime::{config, node_key};
 
 pub use control::digest::DigestSchedule;
 pub use delivery::fanout::MailboxConfig;
-pub use embedded::{ClientGateway, EmbeddedNode, Environment, GroupSummary, NodeView};
+pub use embedded::{
+    ClientGateway, EmbeddedNode, Environment, GroupSummary, HttpEnvironment, NodeView,
+};
 pub use run::{Error, run, run_reloadable};
+pub use runtime::blocking::run_blocking_work_inline;
 pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};
 pub use runtime::log_queue::LogQueue;
 pub use runtime::outgoing::{NoOutgoingHttp, OutgoingHttp};

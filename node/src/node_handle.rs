@@ -22,7 +22,7 @@ use delivery::resume::RecentChanges;
 use operator::monitor::RoundTrips;
 use operator::operations::{AdminBackend, ServingState};
 use raft::{Group, GroupId, NodeId, Raft};
-use runtime::clock::{Clock as _, SystemClock};
+use runtime::clock::{Clock, SystemClock};
 use runtime::config::Config;
 use runtime::corruption::{CorruptionReports, describe_possible_log_loss};
 use runtime::reload::ConfigReloader;
@@ -74,6 +74,8 @@ pub(crate) struct NodeHandle {
     /// Why the node sends its clients away, while it cannot serve them.
     pub(crate) obstacle: watch::Sender<Option<Obstacle>>,
     pub(crate) started_at: Instant,
+    /// The machine's own wall clock, not corrected by those of its peers.
+    pub(crate) local_clock: Arc<dyn Clock>,
     /// Users that may need a push notification.
     pub(crate) push_hints: PushHints,
     /// How far the events of each shard have reached this node's sessions.
@@ -133,6 +135,7 @@ impl NodeHandle {
             serving_state: Arc::default(),
             obstacle: watch::Sender::new(None),
             started_at: Instant::now(),
+            local_clock: Arc::new(SystemClock),
             push_hints: PushHints::default(),
             cleanup_hints: CleanupHints::default(),
             no_ops: NoOps::default(),
@@ -165,7 +168,7 @@ impl AdminBackend for NodeHandle {
     }
 
     fn now_ms(&self) -> u64 {
-        SystemClock.now().0
+        self.local_clock.now().0
     }
 
     fn uptime(&self) -> Duration {

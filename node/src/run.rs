@@ -8,6 +8,7 @@
 mod client_setup;
 mod delivery_setup;
 mod error;
+mod in_memory;
 mod peer_setup;
 mod shard_access;
 mod shutdown;
@@ -57,6 +58,7 @@ use transport::peer::NodeRejection;
 use workers::feed::FeedListener;
 use workers::push::{ApnsClient, FcmClient, PushServices};
 
+use self::client_setup::Frontend;
 use self::shard_access::ShardAccess;
 use crate::node_handle::NodeHandle;
 
@@ -311,6 +313,15 @@ impl RunningNode {
         self.tasks.spawn_finite("quarantine report", self.tasks.until_stopped(report));
         let operations_state = self.start_operations_port(metrics).await?;
         self.start_peer_transport().await?;
+        let frontend = self.start_services(operations_state).await?;
+        self.serve_clients(frontend).await
+    }
+
+    /// Joins the cluster, and starts everything that needs neither a socket nor a certificate.
+    async fn start_services(
+        &mut self,
+        operations_state: OperationsState,
+    ) -> Result<Frontend, Error> {
         let monitor = Monitor {
             node: Arc::clone(&operations_state.node),
             peers: self.node.peers.clone(),
@@ -325,7 +336,7 @@ impl RunningNode {
             "drain",
             shutdown::step_down_when_drained(self.node.clone(), self.stop.clone()),
         );
-        self.serve_clients(access, meta, operations_state).await
+        self.start_frontend(access, meta, operations_state).await
     }
 
     /// Starts the task that compares `clock` with the clocks of the other nodes.
@@ -606,7 +617,8 @@ async fn announce_ready(meta: MetaClient, node: NodeId, stop: CancellationToken)
 }
 
 async fn read_file(path: &std::path::Path) -> Result<Vec<u8>, Error> {
-    tokio::fs::read(path)
+    let file = path.to_owned();
+    blocking(move || std::fs::read(file))
         .await
         .map_err(|source| Error::File { path: path.display().to_string(), source })
 }

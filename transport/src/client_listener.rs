@@ -10,6 +10,7 @@
 //! requests to the caller unchanged.
 
 mod handshake_limiter;
+mod memory;
 mod meter;
 mod proxy;
 mod request_id;
@@ -42,6 +43,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::handshake_limiter::HandshakeLimiter;
+pub use self::memory::{MemoryListener, serve_in_memory};
 pub use self::meter::{ConnectionMeter, ConnectionMeters};
 pub use self::proxy::{InvalidRange, TrustedProxies};
 pub use self::request_id::with_request_id;
@@ -233,31 +235,12 @@ pub async fn serve(
     let endpoint = udp::endpoint(quic, socket)
         .map_err(|source| Error::Listen { address: config.listen, source })?;
 
-    let connection_runtime = runtime::Handle::current();
-    let state = Arc::new(ListenerState {
-        admission: Admission::new(
-            config.limits.connections_max,
-            config.limits.connections_per_address_max,
-            || count_refusal("evicted"),
-        ),
-        handshake_limiter: HandshakeLimiter::new(
-            config.limits.handshakes_per_second,
-            config.limits.handshake_burst,
-        ),
-        memory_budget: MemoryBudget::new(
-            config.limits.buffered_bytes_max,
-            config.limits.buffered_bytes_per_client_max,
-        ),
-        limits: config.limits,
-        proxies: config.proxies,
-        meters: config.meters,
-        background_runtime: config.background_runtime.unwrap_or_else(|| connection_runtime.clone()),
-        connection_runtime,
-        on_connection,
-        stop,
-        tasks: TaskTracker::new(),
-        connection_tasks: ConnectionTasks::default(),
-    });
+    let mut state =
+        ListenerState::new(config.limits, config.proxies, config.meters, on_connection, stop);
+    if let Some(runtime) = config.background_runtime {
+        state.background_runtime = runtime;
+    }
+    let state = Arc::new(state);
     let router = websocket_upgrade::add_route(router, &state);
     let accept = tcp::accept(Arc::clone(&state), listener, acceptor, router.clone());
     let mut accept_tasks = vec![state.tasks.spawn(accept)];
@@ -310,6 +293,40 @@ pub(crate) struct ListenerState {
 }
 
 impl ListenerState {
+    /// Creates the state of a listener that runs on the caller's runtime.
+    fn new(
+        limits: Limits,
+        proxies: TrustedProxies,
+        meters: Option<Arc<dyn ConnectionMeters>>,
+        on_connection: ConnectionHandler,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            admission: Admission::new(
+                limits.connections_max,
+                limits.connections_per_address_max,
+                || count_refusal("evicted"),
+            ),
+            handshake_limiter: HandshakeLimiter::new(
+                limits.handshakes_per_second,
+                limits.handshake_burst,
+            ),
+            memory_budget: MemoryBudget::new(
+                limits.buffered_bytes_max,
+                limits.buffered_bytes_per_client_max,
+            ),
+            limits,
+            proxies,
+            meters,
+            background_runtime: runtime::Handle::current(),
+            connection_runtime: runtime::Handle::current(),
+            on_connection,
+            stop,
+            tasks: TaskTracker::new(),
+            connection_tasks: ConnectionTasks::default(),
+        }
+    }
+
     /// Admits a connection from `address`, or counts a refusal and returns `None`.
     fn admit(&self, address: IpAddr) -> Option<ConnectionPermit> {
         self.admission.admit(address).map_err(count_refusal).ok()

@@ -181,12 +181,12 @@ impl PasswordService {
         let permits = timeout(QUEUE_TIMEOUT, ticket.acquire_permits()).await;
         let permits = permits.map_err(|_| HashQueueFull { retry_after: RETRY_AFTER })?;
         let queue = Arc::clone(&self.0);
-        let task = tokio::task::spawn_blocking(move || {
+        let task = runtime::blocking::blocking_unmetered(move || {
             let result = run_on_half_of_cores(|| work(&queue));
             drop(permits);
             result
         });
-        let result = task.await.expect("hashing does not panic and is not aborted");
+        let result = task.await;
         drop(ticket);
         Ok(result)
     }

@@ -215,7 +215,8 @@ impl Compactor {
     /// The time since the last round began. Starts counting now on a new data directory.
     async fn since_last_round(&self) -> Duration {
         let now = self.clock.now();
-        let Ok(text) = tokio::fs::read_to_string(self.data.join(LAST_ROUND_FILE)).await else {
+        let path = self.data.join(LAST_ROUND_FILE);
+        let Ok(text) = blocking(move || std::fs::read_to_string(path)).await else {
             self.record_round(now).await;
             return Duration::ZERO;
         };
@@ -230,7 +231,9 @@ impl Compactor {
     async fn record_round(&self, started_at: Timestamp) {
         set_last_round_metric(started_at);
         let path = self.data.join(LAST_ROUND_FILE);
-        if let Err(error) = tokio::fs::write(&path, format!("{}\n", started_at.0)).await {
+        let file = path.clone();
+        let text = format!("{}\n", started_at.0);
+        if let Err(error) = blocking(move || std::fs::write(file, text)).await {
             tracing::warn!(%error, path = %path.display(), "cannot save the time of compaction");
         }
     }

@@ -26,6 +26,7 @@ mod reload;
 mod sampled;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,12 +40,12 @@ use axum::extract::{Json, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
+use axum::serve::Listener;
 use backup::BackupService;
 use control::digest::Divergence;
 use runtime::reload::ConfigReloader;
 use serde::Deserialize;
 use shard::meta::MetaClient;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use transport::client_listener::serve_small_requests;
 
@@ -208,7 +209,11 @@ pub fn endpoints() -> Vec<(&'static str, &'static str)> {
 }
 
 /// Serves the operations port on `listener` until `stop` is cancelled.
-pub async fn serve(listener: TcpListener, state: OperationsState, stop: CancellationToken) {
+pub async fn serve(
+    listener: impl Listener<Addr = SocketAddr>,
+    state: OperationsState,
+    stop: CancellationToken,
+) {
     serve_small_requests(listener, router(state), CONNECTIONS_MAX, stop).await;
 }
 

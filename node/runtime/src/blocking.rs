@@ -2,6 +2,7 @@
 //! to the caller.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::panic::resume_unwind;
 
 use tokio::task::{JoinError, spawn_blocking};
@@ -14,6 +15,16 @@ pub(crate) type AnyOutput = Box<dyn Any + Send>;
 
 pub(crate) fn downcast<T: 'static>(output: AnyOutput) -> T {
     *output.downcast().expect("the caller boxed an output of this type")
+}
+
+thread_local! {
+    static RUNS_INLINE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes the current thread do its blocking work itself from now on. For nodes in virtual time: a
+/// seed cannot control when another thread finishes.
+pub fn run_blocking_work_inline() {
+    RUNS_INLINE.set(true);
 }
 
 /// Runs `work` on the blocking thread pool, at the cost of the current task's payer.
@@ -31,7 +42,16 @@ async fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> AnyOutpu
         budget.inspect(|budget| budget.charge_cpu(stopwatch.finish()));
         output
     };
-    join_or_unwind(spawn_blocking(charged)).await
+    blocking_unmetered(charged).await
+}
+
+/// Like [`blocking`], for work that has a limit of its own and is charged to nobody.
+pub async fn blocking_unmetered<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if RUNS_INLINE.get() {
+        // As with a thread, other tasks may run before the work does.
+        return join_or_unwind(tokio::spawn(async { work() })).await;
+    }
+    join_or_unwind(spawn_blocking(work)).await
 }
 
 /// Awaits a spawned task and resumes its panic, if any. Never completes if the task was cancelled.

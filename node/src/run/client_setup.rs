@@ -44,14 +44,23 @@ use crate::progress;
 use crate::revocation::disconnect_users_of_unreachable_shards;
 use crate::systemd::SystemdNotifier;
 
+/// What a client listener serves.
+pub(super) struct Frontend {
+    /// The routes of the client API and the operator API.
+    pub(super) rest: axum::Router,
+    pub(super) sessions: Sessions,
+    pub(super) api_state: Arc<ApiState>,
+    meta: MetaClient,
+}
+
 impl RunningNode {
-    /// Serves clients until the node stops.
-    pub(super) async fn serve_clients(
+    /// Builds all routes and the sessions, and starts the services that they rely on.
+    pub(super) async fn start_frontend(
         &mut self,
         access: ShardAccess,
         meta: MetaClient,
         operations_state: OperationsState,
-    ) -> Result<(), Error> {
+    ) -> Result<Frontend, Error> {
         let config_rx = meta.watch_config();
         let stop = self.stop.clone();
         let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx, stop);
@@ -59,6 +68,32 @@ impl RunningNode {
         let issuers = self.load_issuers().await?;
         let objects = self.open_object_store().await?;
         let (api_state, sessions) = self.build_frontend(&access, &meta, issuers, objects)?;
+        self.start_token_key_retirement(meta.clone());
+        let peers = self.node.peers.clone();
+        let raft = self.node.raft.clone();
+        let backups = self.node.backups.get().cloned().expect("set before clients are served");
+        let readiness = readiness::router(Arc::clone(&operations_state.node));
+        let admin_state = Arc::new(AdminState {
+            api: Arc::clone(&api_state),
+            tables: Arc::clone(&self.tables),
+            meta: meta.clone(),
+            peers,
+            raft,
+            backups,
+            trace: self.node.trace.clone(),
+            operations: operations_state,
+        });
+        cluster_api::serve_peers(&self.node.handlers, &admin_state);
+        let rest = api::router(Arc::clone(&api_state))
+            .layer(axum::Extension(api::ExtraPaths(crate::admin_openapi)))
+            .merge(cluster_api::router(admin_state));
+        let rest = rest.merge(readiness);
+        Ok(Frontend { rest, sessions, api_state, meta })
+    }
+
+    /// Serves clients until the node stops.
+    pub(super) async fn serve_clients(&mut self, frontend: Frontend) -> Result<(), Error> {
+        let Frontend { rest, sessions, api_state, meta } = frontend;
         let tls = &self.config.tls;
         let identity = ServerIdentity::from_pem(
             &read_file(&tls.client_certificate).await?,
@@ -74,7 +109,6 @@ impl RunningNode {
         let clock = Arc::clone(&self.clock);
         let acme = AcmeRenewer { settings, meta: meta.clone(), clock };
         self.tasks.spawn_finite("public certificates", acme.run(self.stop.clone()));
-        self.start_token_key_retirement(meta.clone());
         self.start_trace_export();
         let config = self.config.clone();
         let clock = Arc::clone(&self.clock);
@@ -91,25 +125,6 @@ impl RunningNode {
             meters: Some(api_state.limits.budgets.clone()),
             background_runtime: self.background.handle(),
         };
-        let peers = self.node.peers.clone();
-        let raft = self.node.raft.clone();
-        let backups = self.node.backups.get().cloned().expect("set before clients are served");
-        let readiness = readiness::router(Arc::clone(&operations_state.node));
-        let admin_state = Arc::new(AdminState {
-            api: Arc::clone(&api_state),
-            tables: Arc::clone(&self.tables),
-            meta,
-            peers,
-            raft,
-            backups,
-            trace: self.node.trace.clone(),
-            operations: operations_state,
-        });
-        cluster_api::serve_peers(&self.node.handlers, &admin_state);
-        let rest = api::router(api_state)
-            .layer(axum::Extension(api::ExtraPaths(crate::admin_openapi)))
-            .merge(cluster_api::router(admin_state));
-        let rest = rest.merge(readiness);
         let listener =
             client_listener::serve(config, rest, sessions.connection_handler(), self.stop.clone())
                 .await?;
@@ -125,7 +140,7 @@ impl RunningNode {
     }
 
     /// Returns the configured connection limits, reduced to what the open file limit allows.
-    fn connection_limits(&self) -> Limits {
+    pub(super) fn connection_limits(&self) -> Limits {
         let listen = &self.config.listen;
         let connections_max = listen.connections_max.min(self.descriptors.connections);
         if connections_max < listen.connections_max {

@@ -4,7 +4,7 @@
 //! When it is full it evicts the oldest connection of the busiest address, so idle connections
 //! neither exhaust descriptors nor lock a health probe out.
 
-use std::{convert::Infallible, pin::pin, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, pin::pin, time::Duration};
 
 use axum::{Router, body::Body, response::Response, serve::Listener};
 use http_body_util::BodyExt as _;
@@ -12,7 +12,7 @@ use hyper::{Request, body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
 use proto::problem::{Problem, ProblemCode};
 use tokio::{
-    net::{TcpListener, TcpStream},
+    io::{AsyncRead, AsyncWrite},
     task::JoinSet,
     time::timeout,
 };
@@ -34,7 +34,7 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 /// A body above [`ANONYMOUS_BODY_BYTES_MAX`] gets `too_large`, and one that takes more than 10 s
 /// `invalid_request`.
 pub async fn serve_small_requests(
-    mut listener: TcpListener,
+    mut listener: impl Listener<Addr = SocketAddr>,
     router: Router,
     connections_max: usize,
     stop: CancellationToken,
@@ -44,7 +44,7 @@ pub async fn serve_small_requests(
     let accept = async {
         loop {
             admission.ready().await;
-            let (stream, peer) = Listener::accept(&mut listener).await;
+            let (stream, peer) = listener.accept().await;
             while connections.try_join_next().is_some() {}
             let Ok(permit) = admission.admit(peer.ip()) else { continue };
             let serving = serve_connection(stream, router.clone(), stop.clone());
@@ -62,7 +62,11 @@ pub async fn serve_small_requests(
     let _ = timeout(Limits::default().shutdown_timeout, finished).await;
 }
 
-async fn serve_connection(stream: TcpStream, router: Router, stop: CancellationToken) {
+async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    router: Router,
+    stop: CancellationToken,
+) {
     let builder = http_builder(&Limits::default(), None);
     let service = service_fn(move |request| respond(router.clone(), request));
     let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));

@@ -110,6 +110,17 @@ pub(super) struct TcpConnection {
 }
 
 impl TcpConnection {
+    pub(super) fn new(peer: SocketAddr, permit: ConnectionPermit) -> Self {
+        Self {
+            peer,
+            saw_request: AtomicBool::new(false),
+            is_http2: AtomicBool::new(false),
+            has_websocket: AtomicBool::new(false),
+            allowance_holder: Mutex::default(),
+            permit,
+        }
+    }
+
     /// Starts counting the memory of a request. One small request at a time is always served, so
     /// that a flood from an address does not keep its other clients from signing in.
     fn open_request(&self, state: &ListenerState, client: SocketAddr) -> Arc<OpenRequest> {
@@ -157,14 +168,7 @@ pub(super) async fn accept(
             None
         };
         let Some(permit) = permit else { continue };
-        let connection = TcpConnection {
-            peer,
-            saw_request: Default::default(),
-            is_http2: Default::default(),
-            has_websocket: Default::default(),
-            allowance_holder: Default::default(),
-            permit,
-        };
+        let connection = TcpConnection::new(peer, permit);
         let task = handshake_and_serve(
             Arc::clone(&state),
             connection,
@@ -267,7 +271,7 @@ async fn handshake_and_serve(
 }
 
 /// Serves HTTP requests until the client disconnects, a timeout expires or the listener shuts down.
-async fn serve<S>(
+pub(super) async fn serve<S>(
     state: Arc<ListenerState>,
     connection: Arc<TcpConnection>,
     stream: S,

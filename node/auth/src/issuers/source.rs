@@ -143,12 +143,16 @@ impl KeyUrl {
 }
 
 async fn read_file(file: &Path) -> Result<Vec<IssuerKey>, String> {
+    let file = file.to_owned();
+    runtime::blocking::blocking(move || read_file_blocking(&file)).await
+}
+
+fn read_file_blocking(file: &Path) -> Result<Vec<IssuerKey>, String> {
     let with_path = |problem: String| format!("{}: {problem}", file.display());
-    let metadata = tokio::fs::metadata(file).await.map_err(|error| with_path(error.to_string()))?;
+    let metadata = std::fs::metadata(file).map_err(|error| with_path(error.to_string()))?;
     if metadata.len() > KEYS_BYTES_MAX as u64 {
         return Err(with_path(format!("file is larger than {KEYS_BYTES_MAX} bytes")));
     }
-    let text =
-        tokio::fs::read_to_string(file).await.map_err(|error| with_path(error.to_string()))?;
+    let text = std::fs::read_to_string(file).map_err(|error| with_path(error.to_string()))?;
     keys::parse(&text).map_err(with_path)
 }

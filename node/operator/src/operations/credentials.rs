@@ -18,7 +18,8 @@ use control::identity::{NodeSignedClaim, sha256_fingerprint, verify_request};
 use super::{OperationsState, ServingState, problem};
 
 async fn read_node_key(state: &OperationsState) -> Option<Vec<u8>> {
-    tokio::fs::read(state.node.key_file()?).await.ok()
+    let path = state.node.key_file()?.to_owned();
+    runtime::blocking::blocking(move || std::fs::read(path)).await.ok()
 }
 
 fn not_signed_by_node() -> Response {

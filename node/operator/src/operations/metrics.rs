@@ -32,7 +32,7 @@ pub struct MetricsHandle(PrometheusHandle);
 
 impl MetricsHandle {
     /// Installs the global recorder. Call this before recording anything: a metric handle created
-    /// earlier is a permanent no-op. Nodes in the same process, as in tests, share the recorder.
+    /// earlier is a permanent no-op.
     pub fn install() -> Self {
         let handle = RECORDER.get_or_init(|| {
             let recorder = build_recorder();
@@ -45,9 +45,8 @@ impl MetricsHandle {
         Self(handle.clone())
     }
 
-    /// Creates a recorder without installing it.
-    #[cfg(test)]
-    pub(crate) fn detached() -> Self {
+    /// Creates a recorder without installing it, for a node that shares its process with others.
+    pub fn detached() -> Self {
         Self(build_recorder().handle())
     }
 
