@@ -71,7 +71,9 @@ fn run_planted_bugs(simulator: &Path, arguments: &[String]) -> bool {
             continue;
         };
         let seeds = SEEDS_MAX.to_string();
-        let mut sweep = ["sweep", "--count", &seeds, "--fail-fast"].map(str::to_owned).to_vec();
+        // These seeds test the checkers, not the product, so they stay the same.
+        let mut sweep =
+            ["sweep", "--from", "1", "--count", &seeds, "--fail-fast"].map(str::to_owned).to_vec();
         sweep.extend(
             signatures
                 .iter()

@@ -29,8 +29,10 @@ mod sweep;
 mod trace;
 mod world;
 
+pub use os_random::seed_thread;
 pub use planted_bugs::PLANTED_BUG_SIGNATURES;
 pub use run::{Report, describe_faults, run};
+pub use server::build_runtime;
 pub use settings::Plan;
 pub use shrink::shrink;
 pub use sweep::{SweepOptions, SweepSummary, sweep};

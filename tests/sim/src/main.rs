@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
+use node::{Entropy as _, SystemEntropy};
 use sim::{Plan, Report, SweepOptions, describe_faults, run, shrink, sweep};
 
 /// Simulate a whole cluster on a virtual clock, network and disk, from one seed.
@@ -45,9 +46,9 @@ struct RunArgs {
 enum SimCommand {
     /// Run many seeds and print a summary as a Markdown table row.
     Sweep {
-        /// Start at this seed.
-        #[arg(long, default_value_t = 1)]
-        from: u64,
+        /// Start at this seed. By default, every sweep starts at a new one.
+        #[arg(long)]
+        from: Option<u64>,
         /// Run this many seeds.
         #[arg(long, default_value_t = 200)]
         count: u64,
@@ -88,6 +89,8 @@ fn main() -> ExitCode {
     }
     match arguments.task {
         Some(SimCommand::Sweep { from, count, jobs, commit, fail_fast, signatures, verbose }) => {
+            let from = from.unwrap_or_else(new_seed);
+            eprintln!("sweeping {count} seeds; repeat with --from {from}");
             run_sweep(&SweepOptions { from, count, jobs, fail_fast, signatures }, &commit, verbose)
         }
         Some(SimCommand::Shrink { seed }) => shrink_seed(seed),
@@ -99,6 +102,11 @@ fn main() -> ExitCode {
         }
         None => run_seed(&arguments.one),
     }
+}
+
+/// Returns a random seed that is short enough to type, from a range in which sweeps rarely overlap.
+fn new_seed() -> u64 {
+    SystemEntropy.next_u64() % 1_000_000_000_000
 }
 
 fn run_seed(args: &RunArgs) -> ExitCode {

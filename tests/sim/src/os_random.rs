@@ -14,7 +14,7 @@ thread_local! {
 }
 
 /// Makes `getrandom` deterministic on the current thread.
-pub(crate) fn seed_thread(seed: u64) {
+pub fn seed_thread(seed: u64) {
     RNG_STATE.set(Some(SeededRng::new(seed, "chance").next_u64()));
 }
 
@@ -30,7 +30,7 @@ fn fill(bytes: &mut [u8]) -> bool {
     true
 }
 
-/// Overrides the C library's `getrandom` in the simulator's binary.
+/// Overrides the C library's `getrandom` in every binary that links this crate.
 ///
 /// # Safety
 /// As for the C function: `buffer` must point to `bytes` writable bytes.

@@ -478,7 +478,8 @@ impl NodeProcess {
     }
 }
 
-fn build_runtime(seed: u64) -> Runtime {
+/// Builds a single-threaded runtime with a paused clock, whose random choices follow `seed`.
+pub fn build_runtime(seed: u64) -> Runtime {
     let mut builder = Builder::new_current_thread();
     builder.enable_time().start_paused(true);
     #[cfg(tokio_unstable)]
