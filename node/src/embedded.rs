@@ -544,7 +544,8 @@ impl ClientGateway {
     #[must_use]
     pub fn request(
         &self,
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
         token: &str,
         body: String,
     ) -> BoxFuture<'static, (u16, Bytes)> {

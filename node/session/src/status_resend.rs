@@ -61,8 +61,7 @@ impl ConversationRead for ReadMissedStatus {
         id: ConversationId,
         _input: &(),
     ) -> Result<StatusChanges, StoreError> {
-        let ranges =
-            recent.cursor_changes(shard.group(), id, &self.user, &self.since, &self.until);
+        let ranges = recent.cursor_changes(shard.group(), id, &self.user, &self.since, &self.until);
         Ok(StatusChanges {
             affected: ranges,
             is_tracked: recent.covers(shard.group(), &self.since),

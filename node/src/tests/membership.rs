@@ -472,7 +472,7 @@ async fn upload(gateway: &ClientGateway) -> (String, Vec<(String, String)>) {
     let mut files = Vec::new();
     for number in 0..16 {
         let text = format!("file {number}");
-        let (status, body) = gateway.request(("POST", "/asset"), &token, text.clone()).await;
+        let (status, body) = gateway.request("POST", "/asset", &token, text.clone()).await;
         assert_eq!(status, 201, "{body:?}");
         let body: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
         files.push((body["assetId"].as_str().expect("an id").to_owned(), text));
@@ -498,8 +498,7 @@ impl TestCluster {
         let gateway = self.gateways.lock()[&last].clone();
         for (id, text) in files {
             let path = format!("/asset/{id}");
-            let (status, bytes) =
-                gateway.request(("GET", path.as_str()), token, String::new()).await;
+            let (status, bytes) = gateway.request("GET", path.as_str(), token, String::new()).await;
             assert_eq!((status, &bytes[..]), (200, text.as_bytes()));
         }
     }

@@ -393,7 +393,7 @@ impl Server {
     /// if the node is not ready.
     pub(crate) fn rest_get(&self, path: &str, token: &str) -> Option<ResponseSlot> {
         let front = self.process.as_ref().filter(|_| self.is_ready())?.front.lock().clone()?;
-        let response = front.request(("GET", path), token, String::new());
+        let response = front.request("GET", path, token, String::new());
         let slot = ResponseSlot::default();
         let task_slot = Arc::clone(&slot);
         self.spawn(async move {

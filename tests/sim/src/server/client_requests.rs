@@ -76,7 +76,7 @@ impl NodeProcess {
                 self.runtime.spawn(relay_frames(network_end, frames, network, node, device, conn));
             }
             ClientRequest::Rest { device, request_id, method, path, token, body } => {
-                let response = front.request((method, &path), &token, body);
+                let response = front.request(method, &path, &token, body);
                 self.runtime.spawn(async move {
                     let (status, body) = response.await;
                     network.send_to_device(
