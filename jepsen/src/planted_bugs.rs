@@ -132,7 +132,15 @@ fn load_bugs(project: &Path) -> Result<Vec<PlantedBug>, String> {
 pub fn build(project: &Path) -> Result<PathBuf, String> {
     let cargo = |features: &[&str]| {
         let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-            .args(["build", "--release", "--package", "synod", "--package", "jepsen"])
+            .args([
+                "build",
+                "--release",
+                "--no-default-features",
+                "--package",
+                "synod",
+                "--package",
+                "jepsen",
+            ])
             .args(features)
             .current_dir(project)
             .status()

@@ -11,9 +11,9 @@ use crate::{paths, subprocess};
 /// The exit code when there is no verdict.
 pub(crate) const EXIT_HARNESS_FAILURE: u8 = 3;
 /// One cargo invocation builds both packages, so shared dependencies get the same features and are
-/// built once.
-pub(crate) const BUILD: [&str; 6] =
-    ["build", "--release", "--package", "synod", "--package", "jepsen"];
+/// built once. The binary is the one that is shipped, without test hooks.
+pub(crate) const BUILD: [&str; 7] =
+    ["build", "--release", "--no-default-features", "--package", "synod", "--package", "jepsen"];
 
 /// Builds the harness and runs it with `arguments`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {

@@ -9,6 +9,7 @@ mod dist;
 mod edges;
 mod examples;
 mod external_clients;
+mod features;
 mod finding;
 mod fuzz;
 mod invariants;
@@ -217,6 +218,7 @@ fn verify(quick: bool, no_clippy: bool) -> bool {
     passed &= report("specification", &specification::check(&tree));
     passed &= report("deploy", &deploy::check(&tree));
     if !quick {
+        passed &= report("features", &features::check());
         passed &= deploy::run_external_checks();
         passed &= lint::check_formatting();
         passed &= lint::check_javascript();

@@ -19,7 +19,7 @@ use crate::{paths, subprocess, upgrade};
 /// A step that starts with `synod` runs the binary of the `build` step instead. `cargo run` could
 /// resolve other features and build it again. One that starts with `./` is a script.
 const STEPS: [(&str, &str); 20] = [
-    ("build", "build --release --locked --package synod --package jepsen"),
+    ("build", "build --release --locked --no-default-features --package synod --package jepsen"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
     // `xtask jepsen` runs release builds, which are fast enough to expose races that debug builds

@@ -18,10 +18,18 @@ const NO_PLANTED_BUG: &str = "none";
 /// Turns on openraft's validation of its own state, which the tests leave off.
 const DEBUG_CONFIG: [&str; 1] = ["profile.dev.package.validit.debug-assertions=true"];
 
-/// Naming the packages of the release build resolves the same features, so that most of its
-/// dependencies are reused.
-const RELEASE_ARGUMENTS: [&str; 7] =
-    ["--release", "--package", "synod", "--package", "jepsen", "--package", "sim"];
+/// Naming the packages of the release build resolves the same features, so that the
+/// dependencies that do not use tokio are reused.
+const RELEASE_ARGUMENTS: [&str; 8] = [
+    "--release",
+    "--no-default-features",
+    "--package",
+    "synod",
+    "--package",
+    "jepsen",
+    "--package",
+    "sim",
+];
 
 /// Keeps the assertions of the workspace and of openraft in the optimised build.
 const RELEASE_CONFIG: [&str; 4] = [

@@ -167,7 +167,7 @@ fn target_dir() -> PathBuf {
 }
 
 fn build() -> Result<PathBuf> {
-    let arguments = ["build", "--release", "--package", "synod"];
+    let arguments = ["build", "--release", "--no-default-features", "--package", "synod"];
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     if !Command::new(cargo).args(arguments).status()?.success() {
         return Err("cannot build synod".into());

@@ -117,7 +117,7 @@ impl Synod {
 /// Builds the release binary, unless it is current, and returns its path.
 fn build() -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let status = Command::new("cargo").args(["build", "--release"]).current_dir(&root).status()?;
+    let status = Command::new("cargo").args(["build", "--release", "--no-default-features"]).current_dir(&root).status()?;
     ensure!(status.success(), "cannot build Synod");
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     Ok(root.join(target).join("release/synod"))
