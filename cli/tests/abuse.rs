@@ -7,21 +7,18 @@
 mod expensive_inputs;
 mod floods;
 mod log_archive;
-mod slow_bodies;
-
-use std::net::SocketAddr;
 
 use prost::Message as _;
 use proto::frames::{ClientFrame, Hello, Ping, ServerFrame, client_frame, server_frame};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tests::RestClient;
+use tests::http::HttpResponse;
 use tokio::time::timeout;
 use transport::{ClientTls, Encoding, FramedConnection, TransportKind, dial};
 
-use crate::api::{RestClient, create_api_key, start_cluster_with};
+use crate::api::{create_api_key, metric, start_cluster_with};
 use crate::node_clients::TestCluster;
-use crate::synod::{TEST_TIMEOUT, TestHome, http_request};
+use crate::synod::{TEST_TIMEOUT, TestHome};
 
 /// A cluster of one node, with an API key and an operator.
 struct Target<'a> {
@@ -42,11 +39,14 @@ fn with_target(test: impl AsyncFnOnce(&Target<'_>)) {
 }
 
 impl Target<'_> {
-    /// Sends a request that prepares a test, and must succeed.
+    /// Returns a client that prepares an attack. An earlier attack may have overloaded the node.
+    fn preparing(&self, token: &str) -> RestClient {
+        self.rest.with_token(token).retrying()
+    }
+
+    /// Sends a request that prepares an attack, and must succeed.
     async fn prepare(&self, request: &str, token: &str, body: Value) -> Value {
-        let (status, response) = self.rest.call(request, token, body).await;
-        assert!(status < 300, "{request}: {status} {response}");
-        response
+        self.preparing(token).ok(request, body).await
     }
 
     /// Creates a user if necessary, and returns the access token of a new session.
@@ -57,16 +57,12 @@ impl Target<'_> {
     }
 
     /// Sends a request once, without retries.
-    async fn request(&self, request: &str, token: &str, body: &[u8]) -> Response {
-        let mut stream = start_request(self.rest.node, request, token, body.len()).await;
-        stream.write_all(body).await.expect("the node reads the body");
-        Response::read(stream).await
+    async fn request(&self, request: &str, token: &str, body: &[u8]) -> HttpResponse {
+        self.rest.with_token(token).send(request, &[], body).await
     }
 
     fn metric(&self, series: &str) -> f64 {
-        let page = http_request(self.cluster.nodes[0].operations, "GET", "/metrics");
-        let value = page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
-        value.unwrap_or(0.0)
+        metric(self.cluster.nodes[0].operations, series)
     }
 
     /// Opens a binary connection, and presents `token`.
@@ -114,43 +110,6 @@ impl Connection {
     }
 }
 
-/// Sends the head of `request`, such as `GET /docs`. Further header lines may follow `token`.
-async fn start_request(node: SocketAddr, request: &str, token: &str, length: usize) -> TcpStream {
-    let mut stream = TcpStream::connect(node).await.expect("the node listens");
-    let head = format!(
-        "{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
-         authorization: Bearer {token}\r\ncontent-length: {length}\r\n\r\n"
-    );
-    stream.write_all(head.as_bytes()).await.expect("the node reads");
-    stream
-}
-
-struct Response {
-    status: u16,
-    head: String,
-    body: String,
-}
-
-impl Response {
-    async fn read(mut stream: TcpStream) -> Self {
-        let mut bytes = Vec::new();
-        // A reset after the response is no error.
-        let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut bytes)).await.expect("a response");
-        let response = String::from_utf8_lossy(&bytes);
-        let (head, body) = response.split_once("\r\n\r\n").expect("a head");
-        let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-        Self { status, head: head.to_owned(), body: body.to_owned() }
-    }
-
-    fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_default()
-    }
-
-    fn location(&self) -> &str {
-        self.head.lines().find_map(|line| line.strip_prefix("location: ")).expect("a location")
-    }
-}
-
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("{value} is no string")).to_owned()
 }
@@ -158,12 +117,4 @@ fn text(value: &Value) -> String {
 /// The longest text, of the character that JSON makes six times as long, with one word to search for.
 fn largest_text() -> String {
     format!("word {}", "\u{1}".repeat(chat::limits::TEXT_BYTES_MAX - 5))
-}
-
-/// Appends the headers of a resumable upload's chunk to `token`.
-fn with_tus_headers(token: &str, length: usize) -> String {
-    format!(
-        "{token}\r\ntus-resumable: 1.0.0\r\nupload-length: {length}\r\nupload-offset: 0\r\n\
-         content-type: application/offset+octet-stream"
-    )
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::api::start_cluster_with;
+use crate::api::{metric, start_cluster_with};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod;
 use crate::synod::{TestHome, stderr, stdout};
@@ -153,9 +153,7 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
     node.start(&home, None);
     node.wait_until_serving();
     synod::eventually("the node exports the time of backups that it did not make", || {
-        let output = synod::http_request(node.operations, "GET", "/metrics");
-        let newest = "synod_backup_newest_timestamp_seconds ";
-        output.lines().any(|line| line.strip_prefix(newest).is_some_and(|at| at != "0"))
+        metric(node.operations, "synod_backup_newest_timestamp_seconds") > 0.0
     });
     let address = node.client.to_string();
     authenticate_at(&home, &address, &ca, "ben", "login");

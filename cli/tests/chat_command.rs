@@ -224,7 +224,7 @@ fn short_runs_verify_a_contact_approve_a_device_and_reset_an_identity() {
 #[test]
 fn nodes_cannot_read_an_encrypted_conversation() {
     let home = TestHome::new();
-    let cluster = TestCluster::start(&home, 3);
+    let cluster = TestCluster::start(&home, 1);
     let users = ChatUsers::sign_in(&home, &cluster);
     let open = users.run("alice", &["send", "bob", "in the open"], "");
     assert!(open.status.success(), "{}", stderr(&open));
@@ -328,7 +328,7 @@ fn search_finds_words_in_every_script() {
 }
 
 /// Connects another device of `name`. It has no keys and sends handshakes unchecked.
-pub(crate) async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
+async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let config = Config::new(vec![cluster.nodes[0].client], ca);
     let session = crate::load::login(&config, &user(name), "correct horse battery", "raw").await;
@@ -338,11 +338,7 @@ pub(crate) async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client 
 }
 
 /// Sends `handshake` to alice as the step from `epoch`.
-pub(crate) async fn send_handshake(
-    from: &Client,
-    epoch: u64,
-    handshake: Handshake,
-) -> Result<(), SendError> {
+async fn send_handshake(from: &Client, epoch: u64, handshake: Handshake) -> Result<(), SendError> {
     let sealed = EncryptedPayload {
         epoch: Epoch(epoch),
         content: MlsContent::Handshake(handshake),

@@ -242,7 +242,7 @@ const CLUSTER_CASES: &[JsonCase<'static>] = &[
 
 /// The commands that this test skips, each with the reason.
 const SKIPPED_COMMANDS: [(&str, &str); 4] = [
-    ("user export", "it prints JSON lines, which deleted_users.rs tests"),
+    ("user export", "it prints JSON lines, which admin_commands.rs tests"),
     ("demo", "its verdict is tested in demo.rs"),
     ("backup fetch", "it needs an object store"),
     ("bench connect", "it waits until the node's memory has settled"),
@@ -253,7 +253,7 @@ const UNAVAILABLE: i32 = 6;
 
 /// Runs a command and asserts that it prints one JSON object with the expected schema. Partial,
 /// unhealthy and degraded results are accepted.
-fn run_case(home: &TestHome, (subcommand, extra_args, schema): JsonCase<'_>) -> Value {
+fn run_case(home: &TestHome, subcommand: &str, extra_args: &str, schema: &str) -> Value {
     let args = subcommand.split(' ').chain(extra_args.split_whitespace()).chain(["--json"]);
     let args: Vec<&str> = args.collect();
     let mut output = home.run(&args);
@@ -305,9 +305,9 @@ fn every_json_command_prints_one_object_with_its_schema() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 1);
     let mut covered = BTreeSet::new();
-    let mut check = |subcommand: JsonCase<'_>| {
-        covered.insert(subcommand.0.to_owned());
-        run_case(&home, subcommand)
+    let mut check = |subcommand: &str, extra_args: &str, schema: &str| {
+        covered.insert(subcommand.to_owned());
+        run_case(&home, subcommand, extra_args, schema)
     };
     let dir = home.dir.path().display();
     let bob = format!("{dir}/bob.json");
@@ -324,35 +324,35 @@ fn every_json_command_prints_one_object_with_its_schema() {
     let password = format!("{dir}/password");
     std::fs::write(&password, "correct horse battery").expect("writable");
     let carol = format!("carol --ctx synod --password-file {password}");
-    check(("register", &carol, "synod/user/v1"));
-    check(("login", &format!("{carol} --token-file {dir}/carol.json"), "synod/login/v1"));
+    check("register", &carol, "synod/user/v1");
+    check("login", &format!("{carol} --token-file {dir}/carol.json"), "synod/login/v1");
     let reset = format!("dave --ctx synod --password-file {password}");
-    check(("user create", "dave --ctx synod", "synod/user/v1"));
-    check(("user show", "dave --ctx synod", "synod/user/v1"));
-    check(("user ls", "--ctx synod", "synod/users/v1"));
-    check(("user session", "dave --ctx synod", "synod/user-session/v1"));
-    check(("user reset-password", &reset, "synod/password-reset/v1"));
-    check(("user sign-out", "dave --ctx synod", "synod/user-signed-out/v1"));
-    check(("user suspend", "dave --ctx synod", "synod/user/v1"));
-    check(("user unsuspend", "dave --ctx synod", "synod/user/v1"));
-    check(("user delete", "dave --ctx synod", "synod/user/v1"));
+    check("user create", "dave --ctx synod", "synod/user/v1");
+    check("user show", "dave --ctx synod", "synod/user/v1");
+    check("user ls", "--ctx synod", "synod/users/v1");
+    check("user session", "dave --ctx synod", "synod/user-session/v1");
+    check("user reset-password", &reset, "synod/password-reset/v1");
+    check("user sign-out", "dave --ctx synod", "synod/user-signed-out/v1");
+    check("user suspend", "dave --ctx synod", "synod/user/v1");
+    check("user unsuspend", "dave --ctx synod", "synod/user/v1");
+    check("user delete", "dave --ctx synod", "synod/user/v1");
     std::fs::write(format!("{dir}/import"), r#"{"type":"user","userId":"erin"}"#)
         .expect("writable");
-    check(("import", &format!("{dir}/import --ctx synod"), "synod/import/v1"));
-    let sent = check(("send", "bob hello --ctx synod", "synod/sent/v1"));
+    check("import", &format!("{dir}/import --ctx synod"), "synod/import/v1");
+    let sent = check("send", "bob hello --ctx synod", "synod/sent/v1");
     let id = sent["canonicalId"].as_str().expect("an id");
-    check(("trace msg", &format!("{id} --ctx synod"), "synod/trace/v1"));
+    check("trace msg", &format!("{id} --ctx synod"), "synod/trace/v1");
     let tail = format!("--count 1 --ctx synod --token-file {bob}");
-    check(("tail", &tail, "synod/message/v1"));
+    check("tail", &tail, "synod/message/v1");
     let invited = cluster.run_ok(&["operator", "invite"]);
     let secret = invited["secret"].as_str().expect("a secret");
     let claim = format!("{secret} --name bob --ctx synod --token-file {operator}");
-    check(("operator claim", &claim, "synod/operator/v1"));
+    check("operator claim", &claim, "synod/operator/v1");
     let unused = cluster.run_ok(&["operator", "invite"]);
     let revoke = format!("{} --ctx synod", unused["id"].as_str().expect("an id"));
-    check(("operator revoke-secret", &revoke, "synod/admission-secret-revoked/v1"));
+    check("operator revoke-secret", &revoke, "synod/admission-secret-revoked/v1");
     for &(subcommand, extra_args, schema) in CLUSTER_CASES {
-        check((subcommand, &format!("{extra_args} --ctx synod"), schema));
+        check(subcommand, &format!("{extra_args} --ctx synod"), schema);
     }
 
     let file = cluster.nodes[0].config_path().to_owned();
@@ -362,28 +362,28 @@ fn every_json_command_prints_one_object_with_its_schema() {
     let others = [8, 9].map(|number| TestNode::prepare(&home, number));
     let [new, restored] = others.each_ref().map(|node| format!("--config {}", node.config_path()));
     let config_arg = format!("--config {file}");
-    check(("init", &new, "synod/init/v1"));
-    check(("doctor", "", "synod/doctor/v1"));
-    check(("config default", "", "synod/config-keys/v1"));
-    check(("config check", &config_arg, "synod/config-check/v1"));
-    check(("config show", &config_arg, "synod/config-show/v1"));
-    check(("config reload", &format!("--operations {operations}"), "synod/config-reload/v1"));
+    check("init", &new, "synod/init/v1");
+    check("doctor", "", "synod/doctor/v1");
+    check("config default", "", "synod/config-keys/v1");
+    check("config check", &config_arg, "synod/config-check/v1");
+    check("config show", &config_arg, "synod/config-show/v1");
+    check("config reload", &format!("--operations {operations}"), "synod/config-reload/v1");
     drop(cluster);
-    check(("inspect", &data.to_string(), "synod/inspect/v1"));
-    check(("backup verify", &format!("{data}/backups"), "synod/backup-verified/v1"));
+    check("inspect", &data.to_string(), "synod/inspect/v1");
+    check("backup verify", &format!("{data}/backups"), "synod/backup-verified/v1");
     let restore_args = format!("--from {data}/backups {restored} --cluster again --dry-run");
-    check(("restore", &restore_args, "synod/restored/v1"));
+    check("restore", &restore_args, "synod/restored/v1");
     let merge_args = format!("--survivor {file} {restore_args}");
-    check(("recover merge", &merge_args, "synod/merged/v1"));
-    check(("node rotate-key", &config_arg, "synod/key-rotated/v1"));
-    check(("recover plan", &config_arg, "synod/recover-plan/v1"));
-    check((
+    check("recover merge", &merge_args, "synod/merged/v1");
+    check("node rotate-key", &config_arg, "synod/key-rotated/v1");
+    check("recover plan", &config_arg, "synod/recover-plan/v1");
+    check(
         "recover accept-loss",
         &format!("{config_arg} --confirm synod"),
         "synod/loss-accepted/v1",
-    ));
+    );
     let apply = format!("{config_arg} --confirm synod --name ada --dry-run");
-    check(("recover apply", &apply, "synod/recovered/v1"));
+    check("recover apply", &apply, "synod/recovered/v1");
 
     covered.extend(SKIPPED_COMMANDS.map(|(subcommand, _)| subcommand.to_owned()));
     assert_eq!(covered, commands_with_json(&home), "exactly the commands with --json are covered");

@@ -3,23 +3,22 @@
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 use serde_json::Value;
+use tests::RestClient;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::SmallDisk;
+use crate::api::{is_ready, metrics};
 use crate::synod::{
-    DemoProcess, TestHome, eventually, http_request, is_running, signal, stderr, stdout,
+    DemoProcess, TestHome, block_on, eventually, is_running, signal, stderr, stdout,
 };
 
 /// Limits the tests to three concurrent demos, because each runs three nodes on this machine.
-static DEMO_SLOTS: [Mutex<()>; 3] = [const { Mutex::new(()) }; 3];
+static DEMO_SLOTS: Semaphore = Semaphore::const_new(3);
 
-fn acquire_slot() -> MutexGuard<'static, ()> {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let next = NEXT.fetch_add(1, Ordering::Relaxed) % DEMO_SLOTS.len();
-    DEMO_SLOTS[next].lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+fn acquire_slot() -> SemaphorePermit<'static> {
+    block_on(DEMO_SLOTS.acquire()).expect("the semaphore is never closed")
 }
 
 #[test]
@@ -114,11 +113,8 @@ fn paused_nodes_do_not_fail_a_demo_without_chaos() {
     signal(nodes[0], "CONT");
     eventually("two nodes serve", || home.run(&["health"]).status.code() == Some(11));
     // The demo reads back only from nodes that report ready, which happens later.
-    let is_ready = |port: u16| {
-        let operations = SocketAddr::from(([127, 0, 0, 1], port));
-        http_request(operations, "GET", "/readyz?shards=all").contains(" 200 ")
-    };
-    eventually("both nodes are ready", || is_ready(19_302) && is_ready(19_322));
+    let operations = [19_302, 19_322].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    eventually("both nodes are ready", || operations.into_iter().all(is_ready));
     demo.signal("INT");
     demo.wait_for_line("read back: no anomalies");
     assert_eq!(demo.wait_for_exit().code(), Some(0));
@@ -148,10 +144,9 @@ fn data_directory_is_exclusive_and_keeps_devices_across_runs() {
         }
         let key = std::fs::read_to_string(data.join("api-key")).expect("the key is stored");
         let plain = ([127, 0, 0, 1], 19403).into();
-        let alice = crate::api::as_user(&key, "alice");
-        crate::synod::eventually("the API key works", || {
-            crate::synod::http_request_with_token(plain, "GET", "/messages/bob", &alice, "")
-                .contains("hello")
+        let alice = RestClient::new(plain).with_token(&key).as_user("alice");
+        eventually("the API key works", || {
+            block_on(alice.call("GET /messages/bob", Value::Null)).1.to_string().contains("hello")
         });
         assert_exclusive(&home, dir, "19400");
         demo.signal("INT");
@@ -249,7 +244,7 @@ fn nodes_and_benchmark_exit_when_the_demo_is_killed() {
     eventually("the benchmark has connected", || {
         let has_connections =
             |line: &str| line.starts_with("synod_connections{") && !line.ends_with(" 0");
-        http_request(operations, "GET", "/metrics").lines().any(has_connections)
+        metrics(operations).lines().any(has_connections)
     });
     demo.signal("KILL");
     demo.wait_for_exit();

@@ -14,9 +14,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::api::is_ready;
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
-use crate::synod;
 use crate::synod::{TestHome, eventually, stderr, stdout};
 use serde_json::{Value, json};
 
@@ -411,18 +411,14 @@ fn read_tree(dir: &Path) -> std::collections::BTreeMap<std::path::PathBuf, Vec<u
 #[test]
 fn inspect_is_read_only_and_refuses_a_running_node() {
     let home = TestHome::new();
-    let dir = home.dir.path().join("demo");
-    let data = dir.to_str().expect("a UTF-8 path");
-    let mut demo =
-        synod::DemoProcess::start(&home, &["--no-chaos", "--data", data, "--port-base", "19100"]);
-    demo.wait_for_line("alice");
-    let node = find_data_dir(&dir);
+    let mut cluster = TestCluster::start(&home, 1);
+    let node = cluster.nodes[0].data.clone();
+    eventually("every shard has a leader", || is_ready(cluster.nodes[0].operations));
     let node = node.to_str().expect("a UTF-8 path");
     let refused = home.run(&["inspect", node]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("in use by a running node"), "{}", stderr(&refused));
-    demo.signal("INT");
-    demo.wait_for_exit();
+    cluster.nodes[0].stop(home.polling).expect("the node stops");
 
     let before = read_tree(Path::new(node));
     let output = home.run(&["inspect", node, "--json"]);
@@ -440,21 +436,6 @@ fn inspect_is_read_only_and_refuses_a_running_node() {
     let table = stdout(&home.run(&["inspect", node]));
     assert!(table.contains("tables: fjall") && table.contains("journal: "), "{table}");
     assert_eq!(home.run(&["inspect", "/nowhere"]).status.code(), Some(3));
-}
-
-/// Finds a node's data directory below `dir`.
-fn find_data_dir(dir: &Path) -> std::path::PathBuf {
-    let mut dirs = vec![dir.to_owned()];
-    while let Some(dir) = dirs.pop() {
-        if dir.join("journal").is_dir() {
-            return dir;
-        }
-        let entries = std::fs::read_dir(&dir).expect("readable");
-        dirs.extend(
-            entries.filter_map(|entry| Some(entry.ok()?.path())).filter(|path| path.is_dir()),
-        );
-    }
-    panic!("no data directory found in {}", dir.display());
 }
 
 #[test]

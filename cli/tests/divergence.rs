@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::api::metrics;
 use crate::load::BackgroundLoad;
 use crate::node_clients::{TestCluster, post_signed};
-use crate::synod::{TestHome, eventually, http_request, stdout};
+use crate::synod::{TestHome, eventually, stdout};
 use bytes::Bytes;
 use client::Config;
 use proto::keys::{self, Key};
@@ -43,7 +44,7 @@ fn delete_dedup_row(tables: &Path) -> (Bytes, u16) {
 
 /// Returns the number of this node's comparisons in which all replicas matched.
 fn matching_comparisons(address: &SocketAddr) -> f64 {
-    let metrics = http_request(*address, "GET", "/metrics");
+    let metrics = metrics(*address);
     let is_same = |line: &&str| {
         line.starts_with("synod_digest_comparisons_total") && line.contains("\"same\"")
     };
@@ -66,8 +67,7 @@ fn owning_group(cluster: &TestCluster<'_>, slot: u16) -> u32 {
 /// Triggers a comparison of the groups that these nodes lead.
 fn trigger_comparison(cluster: &TestCluster<'_>, operations: &[SocketAddr]) {
     for node in cluster.nodes.iter().filter(|node| operations.contains(&node.operations)) {
-        let response = post_signed(node, "/compare", "");
-        assert!(response.contains(" 202 "), "{response}");
+        assert_eq!(post_signed(node, "/compare", Value::Null), 202);
     }
     std::thread::sleep(COMPARE_INTERVAL);
 }
@@ -80,7 +80,7 @@ fn verdict(cluster: &TestCluster<'_>, group: u32, node: usize) -> Value {
 /// Returns whether the node reports exactly `groups` diverged groups.
 fn reports_diverged(address: &SocketAddr, groups: u32) -> bool {
     let count = format!("\nsynod_groups_diverged {groups}\n");
-    http_request(*address, "GET", "/metrics").contains(&count)
+    metrics(*address).contains(&count)
 }
 
 /// Asserts that nodes 1 and 2, the only ones running, report their divergence in `slot` through

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
+use crate::api::readyz;
 use crate::load::{BackgroundLoad, Receivers, assert_history};
 use crate::node_clients::TestCluster;
-use crate::synod::{TestHome, eventually, fetch_status, http_request, stderr};
+use crate::synod::{TestHome, block_on, eventually, fetch_status, stderr};
 use client::Config;
 use transport::{ClientTls, http};
 
@@ -24,9 +25,8 @@ fn readiness(cluster: &TestCluster<'_>, node: usize) -> Option<u16> {
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate");
     let client = http::Client::new(ClientTls::from_ca_pem(&ca).expect("PEM"));
     let address = cluster.nodes[node - 1].client;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let request = client.request(http::Method::GET, address, "/readyz", None, None);
-    runtime.expect("a runtime").block_on(request).ok().map(|response| response.status)
+    block_on(request).ok().map(|response| response.status)
 }
 
 #[test]
@@ -48,10 +48,7 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     });
     load.wait_for_acks(100);
     eventually("a drained node is not ready", || readiness(&cluster, 1) == Some(503));
-    assert!(
-        http_request(cluster.nodes[0].operations, "GET", "/readyz")
-            .contains("this node is draining")
-    );
+    assert!(readyz(cluster.nodes[0].operations).1.to_string().contains("this node is draining"));
     cluster.run_ok(&["node", "undrain", "1"]);
     eventually("node 1 is ready again", || readiness(&cluster, 1) == Some(200));
     load.wait_for_acks(20);
@@ -67,10 +64,7 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
         "{}",
         stderr(&drained)
     );
-    assert!(
-        http_request(test_node.operations, "GET", "/readyz")
-            .contains("drained until it starts again")
-    );
+    assert!(readyz(test_node.operations).1.to_string().contains("drained until it starts again"));
     assert_eq!(cluster.get(&["nodes", &busiest.to_string()])["state"], "ready");
 
     let mut stop_times = Vec::new();

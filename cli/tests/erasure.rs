@@ -2,21 +2,20 @@
 //! are refused, and their bytes leave the disk. Data of an older format is refused.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use chat::{Body, Chain, Salt, Seq};
 use client::{Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tests::{PASSWORD, RestClient};
 
 use crate::load::{login, register, user};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
-use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
+use crate::synod::{TestHome, eventually};
 
-const PASSWORD: &str = "correct horse battery";
 /// Together, these messages are several times larger than everything else in the tables.
 const LARGE_MESSAGES: usize = 64;
 const LARGE_BYTES: usize = 30_000;
@@ -31,7 +30,7 @@ fn incompressible_text(seed: usize) -> String {
 /// A user with a connection, who also calls the REST API.
 struct TestUser {
     client: Client,
-    plain: SocketAddr,
+    rest: RestClient,
 }
 
 impl TestUser {
@@ -39,27 +38,10 @@ impl TestUser {
         register(config, &user(name), PASSWORD).await.expect("a new name");
         let credentials =
             login(config, &user(name), PASSWORD, "test").await.expect("the user exists");
+        let rest = RestClient::new(plain).with_token(&credentials.access_token);
         let (client, mut inbox) = Client::connect(config.clone(), credentials).expect("valid");
         tokio::spawn(async move { while inbox.next().await.is_some() {} });
-        Self { client, plain }
-    }
-
-    /// Status and body of the response.
-    fn call(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let token = self.client.credentials().access_token;
-        let length = body.len();
-        let host = self.plain;
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nhost: {host}\r\nauthorization: Bearer {token}\r\n\
-             content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
-        );
-        let mut stream = TcpStream::connect(self.plain).expect("the node listens");
-        stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout");
-        stream.write_all(request.as_bytes()).expect("sent");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).expect("a response");
-        let (head, body) = response.split_once("\r\n\r\n").expect("HTTP");
-        (head[9..12].parse().expect("a status"), body.to_owned())
+        Self { client, rest }
     }
 
     async fn first_message(&self, peer: &str) -> chat::Message {
@@ -86,9 +68,8 @@ fn allocated_bytes(path: &Path) -> usize {
 }
 
 async fn a_deleted_code_and_its_file_are_out_of_reach(alice: &TestUser, bob: &TestUser) {
-    let (status, uploaded) = alice.call("POST", "/asset", "{}");
+    let (status, uploaded) = alice.rest.call("POST /asset", json!({})).await;
     assert_eq!(status, 201, "{uploaded}");
-    let uploaded: Value = serde_json::from_str(&uploaded).expect("JSON");
     let uri = uploaded["uri"].as_str().expect("a URI");
     let attachment_uris = vec![uri.to_owned()];
     let body = Body { text: "314159".to_owned(), attachment_uris, ..Body::default() };
@@ -97,26 +78,27 @@ async fn a_deleted_code_and_its_file_are_out_of_reach(alice: &TestUser, bob: &Te
     let original = bob.first_message("alice").await;
     assert_ne!(original.body.salt, Salt::default());
     assert_eq!(Chain::default().extend(&original), original.chain);
-    assert_eq!(bob.call("GET", uri, "").0, 200);
+    assert_eq!(bob.rest.call(&format!("GET {uri}"), Value::Null).await.0, 200);
 
     let path = format!("/v1/messages/{}", original.canonical_id());
-    for (method, request) in [("PATCH", r#"{"messageText":"edited"}"#), ("DELETE", "")] {
-        let (status, response) = alice.call(method, &path, request);
-        assert!(status < 300, "{response}");
+    for (method, request) in
+        [("PATCH", json!({ "messageText": "edited" })), ("DELETE", Value::Null)]
+    {
+        alice.rest.ok(&format!("{method} {path}"), request).await;
         let changed = bob.first_message("alice").await;
         assert_eq!(changed.body.salt, Salt::default(), "{method}");
         assert_ne!(changed.digest(), original.body.digest(), "{method}");
         assert_eq!(Chain::default().extend(&changed), original.chain, "{method}");
     }
-    assert_eq!(bob.call("GET", uri, "").0, 403);
+    assert_eq!(bob.rest.call(&format!("GET {uri}"), Value::Null).await.0, 403);
     for receiver in ["alice", "bob"] {
         let refused = bob.client.send_message(to(receiver)).await.expect_err("refused");
         assert!(format!("{refused:?}").contains("asset_not_accessible"), "{refused:?}");
     }
 }
 
-#[test]
-fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
     let home = TestHome::new();
     let plain = free();
     let node = TestNode::prepare(&home, 1);
@@ -128,27 +110,19 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
     let address = node.client;
     let mut cluster = TestCluster::bootstrap(&home, node, 1);
     let config = Config::new(vec![address], std::fs::read(&cluster.ca).expect("the CA"));
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(1).enable_all().build().expect("a runtime");
-    let alice = runtime.block_on(async {
-        let alice = TestUser::register(&config, plain, "alice").await;
-        let bob = TestUser::register(&config, plain, "bob").await;
-        a_deleted_code_and_its_file_are_out_of_reach(&alice, &bob).await;
-        alice.client.send(Recipient::User(user("alice")), "stays").await.expect("sent");
-        assert_eq!(
-            alice.call("POST", "/v1/groups", r#"{"groupId":"team","members":["bob"]}"#).0,
-            201
-        );
-        for number in 0..LARGE_MESSAGES {
-            alice
-                .client
-                .send(Recipient::Group("team".parse().expect("an id")), incompressible_text(number))
-                .await
-                .expect("sent");
-        }
-        bob.client.stop().await;
+    let alice = TestUser::register(&config, plain, "alice").await;
+    let bob = TestUser::register(&config, plain, "bob").await;
+    a_deleted_code_and_its_file_are_out_of_reach(&alice, &bob).await;
+    alice.client.send(Recipient::User(user("alice")), "stays").await.expect("sent");
+    alice.rest.ok("POST /v1/groups", json!({ "groupId": "team", "members": ["bob"] })).await;
+    for number in 0..LARGE_MESSAGES {
         alice
-    });
+            .client
+            .send(Recipient::Group("team".parse().expect("an id")), incompressible_text(number))
+            .await
+            .expect("sent");
+    }
+    bob.client.stop().await;
     let tables = data.join("tables");
     let half = LARGE_MESSAGES * LARGE_BYTES / 2;
     eventually("the messages are in the tables", || allocated_bytes(&tables) > half);
@@ -156,17 +130,15 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
     segments.retain(|file| file.extension().is_some_and(|extension| extension == "segment"));
     assert!(!segments.is_empty());
 
-    assert_eq!(alice.call("PUT", "/v1/groups/team/retention", r#"{"seconds":1}"#).0, 200);
+    alice.rest.ok("PUT /v1/groups/team/retention", json!({ "seconds": 1 })).await;
     eventually("the tables shrink", || allocated_bytes(&tables) < half);
     eventually("the journal's files are deleted", || {
         segments.iter().all(|file| !file.exists() && !file.with_extension("spare").exists())
     });
 
     cluster.restart(1);
-    eventually("other messages survive a crash", || {
-        TcpStream::connect(plain).is_ok()
-            && alice.call("GET", "/messages/alice", "").1.contains("stays")
-    });
+    let page = alice.rest.retrying().get("/messages/alice").await;
+    assert!(page.to_string().contains("stays"), "other messages survive a crash: {page}");
 
     cluster.kill(1);
     std::fs::write(tables.join("tables"), "synod-tables 1 fjall encrypted\n").expect("writable");

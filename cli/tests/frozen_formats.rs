@@ -22,14 +22,16 @@ use std::process::{Output, Stdio};
 use std::time::UNIX_EPOCH;
 
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
-use harness::{Home, Polling, TestNode, http};
+use harness::{Home, Polling, TestNode};
 use proto::keys::Key;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tests::RestClient;
 
+use crate::api::is_ready;
 use crate::incidents::build_clock_library;
 use crate::ports::free;
-use crate::synod::{TestHome, eventually, stderr, stdout};
+use crate::synod::{TestHome, block_on, eventually, stderr, stdout};
 
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen_formats");
 /// The time at which an archive's node starts: 2026-01-01, in Unix seconds.
@@ -119,26 +121,20 @@ impl Site {
     fn start(&mut self) {
         self.node.start(&self.home, None);
         self.node.wait_until_serving();
-        eventually("it is ready", || http::get(self.node.operations, "/readyz?shards=all").is_ok());
+        eventually("it is ready", || is_ready(self.node.operations));
     }
 
-    /// Makes a request that must succeed, and retries it while the node is unavailable.
-    fn call(&self, request: &str, (token, user): (&str, Option<&str>), body: &[u8]) -> Value {
-        let authorization = format!("Bearer {token}");
-        let mut headers = vec![("authorization", authorization.as_str())];
-        headers.extend(user.map(|user| ("synod-user", user)));
-        let mut status = 0;
-        let mut response = Vec::new();
-        eventually("the node responds", || {
-            (status, response) = http::call(self.plain, request, &headers, body).expect("it runs");
-            ![503, 504].contains(&status)
-        });
-        assert!(status < 300, "{request}: {}", String::from_utf8_lossy(&response));
-        let lines = serde_json::Deserializer::from_slice(&response).into_iter();
+    /// Makes a request that must succeed, as `user` if there is one.
+    fn call(&self, request: &str, token: &str, user: Option<&str>, body: &[u8]) -> Value {
+        let client = RestClient::new(self.plain).with_token(token);
+        let client = user.map_or(client.clone(), |user| client.as_user(user));
+        let response = block_on(client.send(request, &[], body));
+        assert!(response.status < 300, "{request}: {}", response.json());
+        let lines = serde_json::Deserializer::from_slice(&response.body).into_iter();
         match lines.collect::<Result<Vec<Value>, _>>() {
             Ok(mut values) if values.len() == 1 => values.remove(0),
             Ok(values) => values.into(),
-            Err(_) => hex::encode(response).into(),
+            Err(_) => hex::encode(response.body).into(),
         }
     }
 
@@ -165,19 +161,20 @@ impl Site {
     fn assert_serves(&self, expected: &Expected) {
         // A restore repeats the cleanup of deleted users.
         eventually("the deletion has finished", || {
-            let user = self.call("GET /v1/admin/users/gone", (&expected.api_key, None), b"");
+            let user = self.call("GET /v1/admin/users/gone", &expected.api_key, None, b"");
             user["deletion"]["finished"] == true
         });
         for Read { user, path, response } in &expected.reads {
-            let actual =
-                self.call(&format!("GET {path}"), (&expected.api_key, user.as_deref()), b"");
+            let actual = self.call(&format!("GET {path}"), &expected.api_key, user.as_deref(), b"");
             assert!(contains(&actual, response), "{path}\n  was {response}\n   is {actual}");
         }
         // A retry is recognised, and the conversation goes on.
         let send = |id: &str| {
             let message = json!({ "groupId": "team", "messageId": id, "messageText": id });
-            let ann = (expected.api_key.as_str(), Some("ann"));
-            self.call("POST /v1/messages", ann, message.to_string().as_bytes())["sequence"].as_u64()
+            let body = message.to_string();
+            let sent =
+                self.call("POST /v1/messages", &expected.api_key, Some("ann"), body.as_bytes());
+            sent["sequence"].as_u64()
         };
         assert_eq!(send("first"), Some(1));
         assert!(send("after the upgrade") > Some(1));

@@ -9,8 +9,9 @@ use std::process::Command;
 use node::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
+use crate::api::{metric, readyz};
 use crate::node_clients::{TestCluster, TestNode};
-use crate::synod::{TestHome, eventually, http_request, stderr, stdout};
+use crate::synod::{TestHome, eventually, stderr, stdout};
 
 /// The default number of shards.
 const SHARDS: usize = 3;
@@ -69,12 +70,9 @@ fn a_default_cluster_survives_and_reports_common_accidents() {
     the_node_key_is_rotated(&home, &mut cluster);
     quorum_loss_is_logged(&mut cluster);
     eventually("round trips and data size are exported", || {
-        let metrics = http_request(cluster.nodes[0].operations, "GET", "/metrics");
         let series =
             ["synod_peer_round_trip_seconds{peer=\"2\"} ", "synod_data_bytes{part=\"journal\"} "];
-        series.iter().all(|series| {
-            metrics.lines().any(|line| line.strip_prefix(series).is_some_and(|value| value != "0"))
-        })
+        series.iter().all(|series| metric(cluster.nodes[0].operations, series) > 0.0)
     });
     for node in ["1", "2", "3"] {
         eventually("the node is drained", || cluster.try_run(&["node", "drain", node]).is_some());
@@ -197,9 +195,7 @@ fn the_node_key_is_rotated(home: &TestHome, cluster: &mut TestCluster<'_>) {
     let _ = std::fs::remove_file(data.join("backup.key"));
     assert_eq!(doctor(), "ok");
     cluster.restart(3);
-    eventually("it serves its old data", || {
-        http_request(cluster.nodes[2].operations, "GET", "/readyz").contains("\"ready\":true")
-    });
+    eventually("it serves its old data", || readyz(cluster.nodes[2].operations).1["ready"] == true);
     assert!(!cluster.nodes[2].log().contains("quarantine"), "{}", cluster.nodes[2].log());
 }
 

@@ -2,7 +2,7 @@
 //! never read, behind a trusted proxy. A node with spare capacity slows no client down.
 
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,14 +11,16 @@ use client::{Client, Config, Recipient};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde_json::{Value, json};
+use serde_json::json;
+use tests::http::{HttpResponse, read_status};
+use tests::{PASSWORD, RestClient, with_timeout};
+use tokio::io::AsyncWriteExt as _;
 
+use crate::api::{metric, metrics};
 use crate::load::{login, register, user};
 use crate::node_clients::{Release, TestCluster, TestNode};
 use crate::ports::free;
-use crate::synod::{TEST_TIMEOUT, TestHome, eventually, http_request};
-
-const PASSWORD: &str = "correct horse battery";
+use crate::synod::{TEST_TIMEOUT, TestHome, block_on, eventually};
 
 /// A script that runs the binary with low descriptor limits and a pipe without a reader as stderr.
 fn constrained_binary(home: &TestHome) -> PathBuf {
@@ -33,48 +35,17 @@ fn constrained_binary(home: &TestHome) -> PathBuf {
     script
 }
 
-fn metric(node: &TestNode, series: &str) -> f64 {
-    let page = http_request(node.operations, "GET", "/metrics");
-    let value = page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
-    value.unwrap_or(0.0)
-}
-
-/// Sends the head of a `POST` that announces a body of `length` bytes.
-fn start_post(address: SocketAddr, path: &str, headers: &str, length: usize) -> TcpStream {
-    let mut stream = TcpStream::connect(address).expect("the node listens");
-    stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout");
-    let head = format!(
-        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n\
-         Content-Length: {length}\r\n\r\n"
-    );
-    stream.write_all(head.as_bytes()).expect("the node reads");
-    stream
-}
-
-fn read_status(stream: &mut TcpStream) -> u16 {
-    let mut line = [0; "HTTP/1.1 200".len()];
-    stream.read_exact(&mut line).expect("the node responds");
-    String::from_utf8_lossy(&line[9..]).parse().expect("a status code")
-}
-
-/// Status and body of a sign-in that a proxy forwards for `client`.
-fn sign_in(address: SocketAddr, client: &str, name: &str, password: &str) -> (u16, Value) {
+/// Sends a sign-in that a proxy forwards for `client`.
+async fn sign_in(api: &RestClient, client: &str, name: &str, password: &str) -> HttpResponse {
     let body = json!({ "userId": name, "password": password }).to_string();
-    let headers = format!("X-Forwarded-For: {client}\r\nContent-Type: application/json");
-    let mut stream = start_post(address, "/v1/sessions", &headers, body.len());
-    stream.write_all(body.as_bytes()).expect("the node reads");
-    let status = read_status(&mut stream);
-    let mut rest = String::new();
-    stream.read_to_string(&mut rest).expect("the node responds");
-    let (_, body) = rest.split_once("\r\n\r\n").expect("a head");
-    (status, serde_json::from_str(body).expect("JSON"))
+    api.send("POST /v1/sessions", &[("X-Forwarded-For", client)], body.as_bytes()).await
 }
 
 /// While a port has more idle connections than the node has descriptors, an older connection
 /// writes enough to need new journal segments, and a new client signs in.
 fn survives_idle_connections(cluster: &TestCluster<'_>) {
     let node = &cluster.nodes[0];
-    assert_eq!(metric(node, "process_max_fds") as u64, 1024, "the soft limit is raised");
+    assert_eq!(metric(node.operations, "process_max_fds") as u64, 1024, "the soft limit is raised");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("the CA"));
     let alice = user("alice");
@@ -93,13 +64,16 @@ fn survives_idle_connections(cluster: &TestCluster<'_>) {
     for port in [node.client, node.peer, node.operations] {
         let connect = |_| TcpStream::connect(port).expect("the node listens");
         let _idle: Vec<TcpStream> = (0..1500).map(connect).collect();
-        assert!(metric(node, "process_open_fds") < 700.0, "{port} leaves the reserve alone");
+        assert!(
+            metric(node.operations, "process_open_fds") < 700.0,
+            "{port} leaves the reserve alone"
+        );
         // With the default timeout, because the client must not wait for the idle connections.
         let session = runtime.block_on(client::login(&config, &bob, PASSWORD, "test"));
         session.expect("a new client gets in");
         (0..40).for_each(|_| send("x".repeat(60 << 10)));
     }
-    assert!(metric(node, "synod_connections_refused_total{reason=\"evicted\"}") > 0.0);
+    assert!(metric(node.operations, "synod_connections_refused_total{reason=\"evicted\"}") > 0.0);
 }
 
 /// Each failed handshake on the peer port logs a line, until the pipe and the queue are full.
@@ -111,47 +85,50 @@ fn drops_log_lines(node: &TestNode) {
             let _ = stream.write_all(b"this is not TLS");
             let _ = stream.read(&mut [0]);
         }
-        metric(node, "synod_log_lines_dropped_total") > 0.0
+        metric(node.operations, "synod_log_lines_dropped_total") > 0.0
     });
 }
 
-fn shares_uploads(plain: SocketAddr) {
-    let [alice, bob] = ["alice", "bob"].map(|name| {
-        let (_, session) = sign_in(plain, "192.0.2.1", name, PASSWORD);
-        let token = session["accessToken"].as_str().expect("a token");
-        format!("Authorization: Bearer {token}\r\nExpect: 100-continue")
-    });
-    let mut stalled: Vec<_> = (0..64).map(|_| start_post(plain, "/asset", &alice, 1)).collect();
-    let statuses: Vec<u16> = stalled.iter_mut().map(read_status).collect();
+async fn shares_uploads(api: &RestClient) {
+    let user = async |name| {
+        let session = sign_in(api, "192.0.2.1", name, PASSWORD).await.json();
+        api.with_token(session["accessToken"].as_str().expect("a token"))
+    };
+    let alice = user("alice").await;
+    let bob = user("bob").await;
+    let expect = [("Expect", "100-continue")];
+    let mut stalled = join_all((0..64).map(|_| alice.send_head("POST /asset", &expect, 1))).await;
+    let statuses = join_all(stalled.iter_mut().map(read_status)).await;
     assert!(statuses.contains(&100) && statuses.contains(&429), "{statuses:?}");
-    assert_eq!(read_status(&mut start_post(plain, "/asset", &bob, 1)), 100);
+    assert_eq!(read_status(&mut bob.send_head("POST /asset", &expect, 1).await).await, 100);
 }
 
 /// The body is larger than the socket buffers, and is sent before the response is read.
-fn answers_refused_requests_with_large_bodies(plain: SocketAddr) {
+async fn answers_refused_requests_with_large_bodies(api: &RestClient) {
     let body = vec![b' '; 16 << 20];
-    for (path, headers, status) in [
-        ("/asset", "Authorization: Bearer expired", 401),
-        ("/v1/uploads", "Tus-Resumable: 1.0.0", 401),
-        ("/v1/unknown", "Content-Type: application/json", 404),
-        ("/v1/sessions", "Content-Type: application/json", 413),
+    for (request, header, status) in [
+        ("POST /asset", ("Authorization", "Bearer expired"), 401),
+        ("POST /v1/uploads", ("Tus-Resumable", "1.0.0"), 401),
+        ("POST /v1/unknown", ("Content-Type", "application/json"), 404),
+        ("POST /v1/sessions", ("Content-Type", "application/json"), 413),
     ] {
-        let mut stream = start_post(plain, path, headers, body.len());
-        stream.write_all(&body).expect("the node reads the whole body");
-        assert_eq!(read_status(&mut stream), status, "{path}");
+        let mut stream = api.send_head(request, &[header], body.len()).await;
+        stream.write_all(&body).await.expect("the node reads the whole body");
+        assert_eq!(read_status(&mut stream).await, status, "{request}");
     }
 }
 
-fn limits_the_forwarded_address(plain: SocketAddr) {
-    let mut attempts = 0;
-    eventually("the attacker has to wait", || {
-        (0..10).any(|_| {
-            attempts += 1;
-            let chain = format!("198.51.100.{}, 203.0.113.66, 127.0.0.9", attempts % 256);
-            sign_in(plain, &chain, "bob", "wrong password").0 == 429
-        })
-    });
-    assert_eq!(sign_in(plain, "192.0.2.1", "bob", PASSWORD).0, 201);
+async fn limits_the_forwarded_address(api: &RestClient) {
+    let guess_until_refused = async {
+        for host in (0..=u8::MAX).cycle() {
+            let chain = format!("198.51.100.{host}, 203.0.113.66, 127.0.0.9");
+            if sign_in(api, &chain, "bob", "wrong password").await.status == 429 {
+                break;
+            }
+        }
+    };
+    with_timeout(guess_until_refused).await;
+    assert_eq!(sign_in(api, "192.0.2.1", "bob", PASSWORD).await.status, 201);
 }
 
 #[test]
@@ -169,9 +146,10 @@ fn constrained_node_serves_others_while_one_client_attacks() {
 
     drops_log_lines(&cluster.nodes[0]);
     survives_idle_connections(&cluster);
-    shares_uploads(plain);
-    answers_refused_requests_with_large_bodies(plain);
-    limits_the_forwarded_address(plain);
+    let api = RestClient::new(plain);
+    block_on(shares_uploads(&api));
+    block_on(answers_refused_requests_with_large_bodies(&api));
+    block_on(limits_the_forwarded_address(&api));
 
     let node = &mut cluster.nodes[0];
     node.terminate();
@@ -205,11 +183,11 @@ async fn send_at_rate(client: &Client, interval: Duration, count: u32) {
 /// Returns how often the node has refused or delayed a client.
 fn refusal_count(node: &TestNode) -> f64 {
     let overloaded = "synod_sends_total{outcome=\"overloaded\"}";
-    let page = http_request(node.operations, "GET", "/metrics");
+    let page = metrics(node.operations);
     assert!(page.contains(overloaded), "{page}");
-    metric(node, overloaded)
-        + metric(node, "synod_throttled_total{reason=\"overloaded\"}")
-        + metric(node, "synod_throttled_total{reason=\"rejected_requests\"}")
+    metric(node.operations, overloaded)
+        + metric(node.operations, "synod_throttled_total{reason=\"overloaded\"}")
+        + metric(node.operations, "synod_throttled_total{reason=\"rejected_requests\"}")
 }
 
 #[test]

@@ -4,29 +4,28 @@
 use api_types::cluster::ShardInfo;
 use harness::Polling;
 use serde_json::{Value, json};
+use tests::{RestClient, name_in, payload_items, wait_until};
 
-use crate::api::{BackendClient, as_user, start_default_cluster};
+use crate::api::{create_api_key, start_default_cluster};
 use crate::node_clients::TestCluster;
-use crate::remote_shards::{name_in, wait_until_balanced};
+use crate::remote_shards::wait_until_balanced;
 use crate::synod::{TestHome, eventually, stderr, stdout};
 
-impl BackendClient {
-    fn post(&self, user: &str, group: &str, text: &str) -> Value {
-        self.ok(Some(user), "POST /v1/messages", message(group, text))
-    }
+async fn post(user: &RestClient, group: &str, text: &str) -> Value {
+    user.ok("POST /v1/messages", message(group, text)).await
+}
 
-    fn texts(&self, user: &str, group: &str) -> Vec<String> {
-        let messages = self.messages(user, &format!("/messages/{group}"));
-        messages.iter().map(|it| it["messageText"].as_str().expect("a text").to_owned()).collect()
-    }
+async fn texts(user: &RestClient, group: &str) -> Vec<Value> {
+    let messages = payload_items(&user.get(&format!("/messages/{group}")).await);
+    messages.into_iter().map(|mut it| it["messageText"].take()).collect()
 }
 
 fn message(group: &str, text: &str) -> Value {
     json!({ "groupId": group, "messageId": text, "messageText": text })
 }
 
-#[test]
-fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     let home = TestHome::new();
     let (mut cluster, apis) = start_default_cluster::<6>(&home);
     eventually("group 0 has five voters", || {
@@ -45,18 +44,21 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
         |it: &ShardInfo| it.voters.iter().filter(|id| gone.voters.contains(id)).count();
     let kept = shards.iter().find(|shard| lost_voters(shard) <= 1).expect("such a shard exists");
     let survivor = (1..=6).find(|node| !gone.voters.contains(node)).expect("three survive");
-    let backend = BackendClient::new(&cluster, apis[survivor as usize - 1]);
+    let backend = apis[survivor as usize - 1].with_token(&create_api_key(&cluster, "backend", &[]));
 
     let ann = name_in(kept, "ann");
     let late = name_in(gone, "late");
     let dan = name_in(gone, "dan");
     let groups: Vec<String> = shards.iter().map(|shard| name_in(shard, "group")).collect();
     for user in [&ann, &dan] {
-        backend.ok(None, &format!("PUT /v1/admin/users/{user}"), json!({}));
+        backend.ok(&format!("PUT /v1/admin/users/{user}"), json!({})).await;
     }
     for group in &groups {
-        backend.ok(Some(&ann), "POST /v1/groups", json!({ "groupId": group, "members": [dan] }));
-        backend.post(&ann, group, "before");
+        backend
+            .as_user(&ann)
+            .ok("POST /v1/groups", json!({ "groupId": group, "members": [dan] }))
+            .await;
+        post(&backend.as_user(&ann), group, "before").await;
     }
     let survivor = survivor.to_string();
     let take_backup = |cluster: &TestCluster<'_>| {
@@ -65,26 +67,32 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     };
     take_backup(&cluster);
     let shared = name_in(kept, "shared");
-    backend.ok(None, &format!("PUT /v1/admin/users/{late}"), json!({}));
-    backend.ok(Some(&ann), "POST /v1/groups", json!({ "groupId": shared, "members": [late, dan] }));
-    groups.iter().for_each(|group| drop(backend.post(&ann, group, "after")));
-    let cursor = backend.ok(None, "GET /v1/admin/events", json!({}))["cursor"].take();
+    backend.ok(&format!("PUT /v1/admin/users/{late}"), json!({})).await;
+    backend
+        .as_user(&ann)
+        .ok("POST /v1/groups", json!({ "groupId": shared, "members": [late, dan] }))
+        .await;
+    for group in &groups {
+        post(&backend.as_user(&ann), group, "after").await;
+    }
+    let cursor = backend.ok("GET /v1/admin/events", json!({})).await["cursor"].take();
 
     gone.voters.iter().for_each(|node| cluster.kill(*node as usize));
     repair(&cluster, &shards, gone);
+    let backend = backend.retrying();
 
     for (shard, group) in shards.iter().zip(&groups) {
-        let sequence = backend.post(&ann, group, "repaired")["sequence"].as_u64();
-        let texts = backend.texts(&dan, group);
+        let sequence = post(&backend.as_user(&ann), group, "repaired").await["sequence"].as_u64();
+        let texts = texts(&backend.as_user(&dan), group).await;
         let has_all = texts == ["before", "after", "repaired"];
         assert!(has_all || lost_voters(shard) >= 2 && texts == ["before", "repaired"], "{texts:?}");
         assert_eq!(sequence, Some(texts.len() as u64));
     }
-    let list = backend.ok(Some(&dan), "GET /v1/conversations", json!({}));
+    let list = backend.as_user(&dan).ok("GET /v1/conversations", json!({})).await;
     assert!(list.to_string().contains(&shared), "an entry that the backup lacks is added: {list}");
-    backend.ok(None, &format!("GET /v1/admin/users/{late}"), json!({}));
+    backend.ok(&format!("GET /v1/admin/users/{late}"), json!({})).await;
     let events = format!("GET /v1/admin/events?cursor={}", cursor.as_str().expect("a cursor"));
-    assert_eq!(backend.call(None, &events, json!({})).0, 410);
+    assert_eq!(backend.call(&events, json!({})).await.0, 410);
     eventually("the cluster is healthy", || cluster.try_run(&["health"]).is_some());
     take_backup(&cluster);
 
@@ -92,24 +100,24 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     let survivors: Vec<usize> = (1..=6).filter(|id| !gone.voters.contains(&(*id as u64))).collect();
     survivors.iter().for_each(|node| cluster.kill(*node));
     gone.voters.iter().for_each(|node| cluster.nodes[*node as usize - 1].start(&home, None));
-    let old = apis[gone.voters[0] as usize - 1];
-    let token = as_user(&backend.key, &dan);
+    let old = backend.via(apis[gone.voters[0] as usize - 1].address).as_user(&dan);
     let group = name_in(gone, "group");
     let read = format!("GET /messages/{group}?consistency=local");
     for request in ["POST /v1/messages", &read, "POST /v1/messages"] {
         let body = message(&group, "zombie").to_string();
         let mut response = None;
-        eventually("the removed node answers", || {
-            response = backend.runtime.block_on(old.try_call(request, &token, &body));
+        wait_until("the removed node answers", async || {
+            response = old.try_send(request, &[], body.as_bytes()).await;
             response.is_some()
-        });
-        assert_eq!(response.as_ref().map(|(status, _)| *status), Some(503), "{response:?}");
+        })
+        .await;
+        assert_eq!(response.as_ref().map(|it| it.status), Some(503), "{response:?}");
     }
     survivors.iter().for_each(|node| cluster.nodes[*node - 1].start(&home, None));
     for node in &gone.voters {
         eventually("the removed node stops", || cluster.nodes[*node as usize - 1].has_exited());
     }
-    assert_eq!(backend.texts(&dan, &group).last().map(String::as_str), Some("repaired"));
+    assert_eq!(texts(&backend.as_user(&dan), &group).await.last(), Some(&json!("repaired")));
 }
 
 /// Checks the plan, and carries it out.

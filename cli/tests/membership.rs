@@ -9,14 +9,6 @@ use crate::synod::{TestHome, eventually, stderr, stdout};
 use client::Config;
 use serde_json::Value;
 
-/// Waits until no moves are running or planned.
-fn wait_for_moves(cluster: &TestCluster<'_>) {
-    eventually("no moves are running or planned", || {
-        let plan = cluster.get(&["plan"]);
-        plan["moving"] == Value::Array(vec![]) && plan["moves"] == Value::Array(vec![])
-    });
-}
-
 fn list_nodes(cluster: &TestCluster<'_>) -> Vec<Value> {
     let nodes = cluster.get(&["nodes"]);
     nodes["nodes"].as_array().expect("nodes").clone()
@@ -28,7 +20,7 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
     let config = Config::new(cluster.addresses(), ca.clone());
-    wait_for_moves(&cluster);
+    cluster.wait_for_moves();
     let load = BackgroundLoad::start(&config);
     load.wait_for_acks(40);
 
@@ -38,7 +30,7 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
         cluster.join(TestNode::prepare(&home, number), &token);
         load.wait_for_acks(20);
     }
-    wait_for_moves(&cluster);
+    cluster.wait_for_moves();
     for node in list_nodes(&cluster) {
         assert_eq!(
             node["metadataVoter"],
@@ -69,7 +61,7 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
     let remaining: Vec<_> =
         remaining["nodes"].as_array().into_iter().flatten().map(|n| &n["node"]).collect();
     assert_eq!(remaining, [2, 3, 4, 5]);
-    wait_for_moves(&cluster);
+    cluster.wait_for_moves();
     load.wait_for_acks(40);
     let (runtime, sent) = load.stop();
 
@@ -97,7 +89,7 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
 fn drain_transfer_and_pause_control_leaders_and_moves() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
-    wait_for_moves(&cluster);
+    cluster.wait_for_moves();
     let run = |args: &[&str]| home.run(&[args, &["--ctx", "synod"]].concat());
     let drained = run(&["node", "drain", "1", "--wait"]);
     assert!(drained.status.success(), "{}", stderr(&drained));
@@ -113,7 +105,7 @@ fn drain_transfer_and_pause_control_leaders_and_moves() {
         "the drained node remains a voter"
     );
     cluster.run_ok(&["node", "undrain", "1"]);
-    wait_for_moves(&cluster);
+    cluster.wait_for_moves();
     cluster.run_ok(&["shard", "freeze", "2"]);
     let voters = || cluster.run_ok(&["shard", "show", "2"])["voters"].clone();
     let before = voters();

@@ -11,7 +11,6 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use client::RestError;
 use serde_json::{Value, json};
@@ -133,34 +132,10 @@ fn undo_reverts_only_the_matching_operation() {
 }
 
 #[test]
-fn leader_transfer_succeeds_despite_concurrent_config_changes() {
-    let home = TestHome::new();
-    let cluster = TestCluster::start(&home, 1);
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let ada = cluster.admin_client();
-    let other = cluster.admin_client();
-    runtime.block_on(async {
-        let changes = tokio::spawn(async move {
-            for seconds in 100.. {
-                let request = json!({ "repair_after": seconds });
-                other.patch::<Value>(&["settings"], &request).await.expect("a valid setting");
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        });
-        for _ in 0..200 {
-            let response = ada.patch::<Value>(&["shards", "1"], &json!({ "leader": 1 })).await;
-            assert_eq!(response.expect("node 1 is a voter of the shard")["voters"], json!([1]));
-        }
-        assert!(!changes.is_finished(), "the settings kept changing throughout");
-        changes.abort();
-    });
-}
-
-#[test]
 fn ca_rotation_of_a_given_generation_is_idempotent() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 1);
-    let listed = || cluster.run_ok(&["cert", "ls"]);
+    let listed = || cluster.get(&["certificates"]);
     eventually("the node has reported its certificate", || {
         listed()["nodes"][0]["caGeneration"] == 0
     });

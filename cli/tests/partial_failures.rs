@@ -2,19 +2,12 @@
 //! the operator is told.
 
 use api_types::cluster::ShardInfo;
-use client::Config;
 use serde_json::{Value, json};
+use tests::{ExternalClient, name_in, with_timeout};
 
-use crate::api::{as_user, create_api_key, start_cluster_with, start_default_cluster};
-use crate::node_clients::{TestCluster, post_signed};
-use crate::remote_shards::{User, name_in};
-use crate::synod::{TestHome, eventually, http_request, stderr, stdout};
-
-fn cut(cluster: &TestCluster<'_>, node: usize, from: &[u64]) {
-    let body = json!({ "cut": from }).to_string();
-    let response = post_signed(&cluster.nodes[node - 1], "/fault", &body);
-    assert!(response.contains(" 200 "), "{response}");
-}
+use crate::api::{create_api_key, readyz, start_cluster_with, start_default_cluster};
+use crate::node_clients::TestCluster;
+use crate::synod::{TestHome, eventually, stderr, stdout};
 
 fn wait_for_health(cluster: &TestCluster<'_>, health: &str, problem: &str) {
     eventually(&format!("the cluster is {health}: {problem}"), || {
@@ -23,55 +16,46 @@ fn wait_for_health(cluster: &TestCluster<'_>, health: &str, problem: &str) {
     });
 }
 
-#[test]
-fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() {
     let home = TestHome::new();
     let (cluster, clients) = start_cluster_with::<3>(&home, "[faults]\nenabled = true\n");
     cluster.wait_for_voters(3);
     wait_for_health(&cluster, "healthy", "");
-    let key = create_api_key(&cluster, "backend", &[]);
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let backend = clients[0].with_token(&create_api_key(&cluster, "backend", &[]));
     let users: Vec<String> = (0..8).map(|number| format!("user{number}")).collect();
     for user in &users {
-        let (status, body) = runtime.block_on(clients[0].call(
-            &format!("PUT /v1/admin/users/{user}"),
-            &key,
-            json!({}),
-        ));
+        let (status, body) = backend.call(&format!("PUT /v1/admin/users/{user}"), json!({})).await;
         assert_eq!(status, 201, "{body}");
     }
 
-    cut(&cluster, 1, &[2]);
+    cluster.partition(1, &[2]);
     eventually("node 3 leads every group", || cluster.shards().iter().all(|it| it["leader"] == 3));
     wait_for_health(&cluster, "degraded", "node 2 is running, but unreachable from node 1");
     for (node, client) in clients.iter().enumerate() {
+        let sender = backend.via(client.address).as_user(&users[0]).retrying();
         for user in &users[1..] {
             let message =
                 json!({"receiverId": user, "messageId": format!("m{node}"), "messageText": "hi"});
-            let (status, body) = runtime.block_on(client.call(
-                "POST /v1/messages",
-                &as_user(&key, &users[0]),
-                message,
-            ));
-            assert!(status < 300, "{body}");
+            sender.ok("POST /v1/messages", message).await;
         }
     }
 
-    cut(&cluster, 1, &[2, 3]);
+    cluster.partition(1, &[2, 3]);
     wait_for_health(&cluster, "degraded", "node 1 sends its clients away");
-    assert!(http_request(cluster.nodes[0].operations, "GET", "/readyz").contains(" 503 "));
-    cut(&cluster, 1, &[]);
+    assert_eq!(readyz(cluster.nodes[0].operations).0, 503);
+    cluster.partition(1, &[]);
     wait_for_health(&cluster, "healthy", "");
 }
 
 /// With two cut links, every node misses one other, so no leadership moves.
-#[test]
-fn node_that_misses_only_the_leader_of_a_shard_disconnects_its_users() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn node_that_misses_only_the_leader_of_a_shard_disconnects_its_users() {
     let home = TestHome::new();
     let (cluster, apis) = start_cluster_with::<4>(&home, "[faults]\nenabled = true\n");
     let mut found = None;
     eventually("no move is left, and shard 1 has its preferred leader", || {
-        let plan = cluster.try_run(&["rebalance", "status"]).unwrap_or_default();
+        let plan = cluster.get(&["plan"]);
         let shard = serde_json::from_value::<ShardInfo>(cluster.shards()[1].clone()).ok();
         found = shard.filter(|it| it.voters.len() == 3 && it.leader == it.voters.first().copied());
         found.is_some() && plan["moving"] == json!([]) && plan["moves"] == json!([])
@@ -82,16 +66,14 @@ fn node_that_misses_only_the_leader_of_a_shard_disconnects_its_users() {
     let follower = shard.voters[1];
     let others: Vec<u64> = (1..=4).filter(|node| ![leader, follower].contains(node)).collect();
     let node = &cluster.nodes[follower as usize - 1];
-    let api = apis[follower as usize - 1];
-    let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("PEM"));
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let user = runtime.block_on(User::sign_up(&name_in(&shard, "eve"), api, config));
-    let mut chat = runtime.block_on(user.connect(""));
+    let address = apis[follower as usize - 1].address;
+    let user = ExternalClient::register(address, &name_in(&shard, "eve")).await;
+    let mut chat = user.open_chat().await;
 
-    cut(&cluster, others[0] as usize, &[others[1]]);
+    cluster.partition(others[0] as usize, &[others[1]]);
     eventually("the preferred leader leads", || cluster.shards()[1]["leader"] == leader);
-    cut(&cluster, follower as usize, &[leader]);
-    runtime.block_on(chat.field("goAway", |_| true));
+    cluster.partition(follower as usize, &[leader]);
+    with_timeout(async { while chat.next_frame().await.get("goAway").is_none() {} }).await;
     let reason = format!("disconnecting its users shard={}", shard.group);
     eventually("the node has seen that it could miss a logout", || node.log().contains(&reason));
 }
@@ -105,11 +87,12 @@ fn node_leaves_only_after_another_has_a_backup_and_a_dead_one_is_explained() {
     let holder = cluster.run_ok(&["backup", "now"])["backup"]["node"].as_u64().expect("a node");
     assert_eq!(warnings(), Value::Array(Vec::new()));
     cluster.run_ok(&["node", "decommission", &holder.to_string()]);
-    let nodes = || cluster.try_run(&["node", "ls"]).and_then(|it| it["nodes"].as_array().cloned());
-    eventually("the node has left", || nodes().is_some_and(|nodes| nodes.len() == 3));
+    eventually("the node has left", || {
+        cluster.get(&["nodes"])["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3)
+    });
     eventually("another node has a backup", || warnings() == Value::Array(Vec::new()));
 
-    let listed = &nodes().expect("a list")[0];
+    let listed = &cluster.run_ok(&["node", "ls"])["nodes"][0];
     assert_eq!(listed["version"], env!("CARGO_PKG_VERSION"));
     assert!(listed["uptimeSeconds"].is_u64() && listed["diskFreeBytes"].as_u64() > Some(0));
     let dead = if holder == 4 { 3 } else { 4 };

@@ -6,8 +6,9 @@
 use std::time::{Duration, Instant};
 
 use crate::SmallDisk;
-use crate::node_clients::{TestCluster, TestNode, post_signed};
-use crate::synod::{TEST_TIMEOUT, TestHome, eventually, http_request, signal};
+use crate::api::metrics;
+use crate::node_clients::{TestCluster, TestNode};
+use crate::synod::{TEST_TIMEOUT, TestHome, eventually, signal};
 use serde_json::Value;
 
 /// Short, because some verdicts hold only briefly.
@@ -66,24 +67,13 @@ impl FaultHarness<'_> {
         signal(self.cluster.nodes[node - 1].pid(), name);
     }
 
-    /// Partitions `node` from the comma-separated nodes in `from`, replacing its previous
-    /// partition.
-    fn partition(&self, node: usize, from: &str) {
-        let body = format!("{{\"cut\":[{from}]}}");
-        let response = post_signed(&self.cluster.nodes[node - 1], "/fault", &body);
-        assert!(response.contains(" 200 "), "{response}");
-    }
-
     fn run(&self, args: &[&str]) {
         self.cluster.run_ok(args);
     }
 
     /// Waits until no moves are running or planned, and every shard has its preferred leader.
     fn wait_until_balanced(&self) {
-        eventually("no moves are running or planned", || {
-            let plan = self.cluster.get(&["plan"]);
-            plan["moving"] == Value::Array(vec![]) && plan["moves"] == Value::Array(vec![])
-        });
+        self.cluster.wait_for_moves();
         eventually("every shard has its preferred leader", || {
             let has_preferred_leader =
                 |shard: &Value| shard["leader"].is_u64() && shard["leader"] == shard["voters"][0];
@@ -218,7 +208,7 @@ const THREE_NODE_CASES: &[FaultCase] = &[
         heal: |harness| {
             // Node 1 still considers itself the leader of its groups, but its metrics must report
             // them as leaderless.
-            let metrics = http_request(harness.cluster.nodes[0].operations, "GET", "/metrics");
+            let metrics = metrics(harness.cluster.nodes[0].operations);
             assert!(metrics.contains("\nsynod_groups_without_leader 5\n"), "{metrics}");
             harness.signal(2, "CONT");
             harness.signal(3, "CONT");
@@ -227,23 +217,23 @@ const THREE_NODE_CASES: &[FaultCase] = &[
     },
     FaultCase {
         name: "the queried node is partitioned from all others",
-        inject: |harness| harness.partition(3, "1,2"),
+        inject: |harness| harness.cluster.partition(3, &[1, 2]),
         query: (3, ShardSelector::Number(1)),
         verdict: "no_quorum",
         next: Some("synod node show 1"),
         heal: |harness| {
-            harness.partition(3, "");
+            harness.cluster.partition(3, &[]);
             harness.wait_until_recovered();
         },
     },
     FaultCase {
         name: "the leader is partitioned from the queried node only",
-        inject: |harness| harness.partition(3, "1"),
+        inject: |harness| harness.cluster.partition(3, &[1]),
         query: (3, ShardSelector::PreferredBy(1)),
         verdict: "leader_unreachable",
         next: Some("synod node show 1"),
         heal: |harness| {
-            harness.partition(3, "");
+            harness.cluster.partition(3, &[]);
             harness.wait_until_recovered();
         },
     },
@@ -396,7 +386,19 @@ fn explain_names_each_injected_fault_and_the_next_command() {
         harness.run_case(&DISK_NEARLY_FULL);
         harness.run_case(&DISK_FULL);
     }
-    for fault in THREE_NODE_CASES.iter().chain(FOUR_NODE_CASES) {
+    for fault in THREE_NODE_CASES {
+        harness.run_case(fault);
+    }
+}
+
+#[test]
+fn explain_follows_a_blocked_move_until_the_cluster_is_healthy() {
+    let home = TestHome::new();
+    let mut cluster = TestCluster::bootstrap(&home, node_in_zone(&home, 1, "a"), 3);
+    cluster.join_all([node_in_zone(&home, 2, "b"), node_in_zone(&home, 3, "a")]);
+    let mut harness = FaultHarness { cluster, home: &home, disk: None };
+    harness.wait_until_recovered();
+    for fault in FOUR_NODE_CASES {
         harness.run_case(fault);
     }
 }

@@ -8,17 +8,16 @@ use std::time::Duration;
 use chat::{Seq, UserId};
 use client::{Client, Config, Consistency, HistoryQuery, Inbox, Recipient, Transport};
 use futures::future::join_all;
-use serde_json::{Value, json};
+use serde_json::json;
+use tests::{ExternalClient, PASSWORD, RestClient};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use transport::{Encoding, FramedConnection};
 
-use crate::api::{RestClient, start_default_cluster};
+use crate::api::start_default_cluster;
 use crate::synod::{TEST_TIMEOUT, TestHome};
 
-const PASSWORD: &str = "correct horse battery";
 const TEXT_BYTES: usize = 62_000;
 /// More than the kernel buffers, so that the node's write blocks.
 const MESSAGES: usize = 12;
@@ -32,54 +31,50 @@ const QUEUED_PACKETS_MAX: usize = 8;
 const PONG: [u8; 6] = [0x8a, 0x80, 0, 0, 0, 0];
 
 /// The transfers run concurrently, each on a link of its own, because each takes about 40 s.
-#[test]
-fn slow_transfers_complete() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn slow_transfers_complete() {
     let home = TestHome::new();
     let (cluster, [api]) = start_default_cluster(&home);
     let address = cluster.nodes[0].client;
     let config = Config::new(vec![address], std::fs::read(&cluster.ca).expect("PEM"));
-    let tls = config.tls().expect("PEM");
     let scenario = Box::pin(async {
-        for user in ["ann", "ben", "cat", "dan", "eve", "fay", "gus", "hal"] {
-            api.register(user, PASSWORD).await;
+        for user in ["ben", "cat", "dan", "eve", "fay", "gus", "hal"] {
+            api.ok("POST /v1/users", json!({ "userId": user, "password": PASSWORD })).await;
         }
-        let ann = api.session("ann", PASSWORD).await;
-        let sender = transport::dial::websocket(&tls, address, Encoding::Text, Some(&ann)).await;
-        let mut sender = sender.expect("the node accepts connections");
+        let ann = ExternalClient::register(api.address, "ann").await;
+        let mut sender = ann.open_chat().await;
         let page = PAGE_MESSAGES;
         for (to, count) in [("ben", MESSAGES), ("cat", SLOW_MESSAGES), ("dan", page), ("eve", page)]
         {
             for number in 0..count {
-                send(&mut sender, to, &format!("{to}{number}")).await;
+                // So many bytes may exceed the rate limit.
+                sender.send_retrying(sender.message(to, &format!("{to}{number}"), &text())).await;
             }
         }
         tokio::join!(
-            slow_reader_goes_offline_but_keeps_its_connection(api, "ben"),
-            websocket_over_http2_delivers(api, "cat"),
+            slow_reader_goes_offline_but_keeps_its_connection(&api, "ben"),
+            websocket_over_http2_delivers(&api, "cat"),
             client_reads_history(&config, "dan", Transport::WebSocket),
             client_reads_history(&config, "eve", Transport::Quic),
             client_sends(&config, "fay", Transport::WebSocket),
             client_sends(&config, "gus", Transport::Quic),
-            file_is_uploaded(api, &ann),
+            file_is_uploaded(ann.rest()),
         );
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result =
-        runtime.expect("a runtime").block_on(async { timeout(TEST_TIMEOUT * 3, scenario).await });
-    result.expect("every transfer completes");
+    timeout(TEST_TIMEOUT * 3, scenario).await.expect("every transfer completes");
 }
 
-async fn slow_reader_goes_offline_but_keeps_its_connection(api: RestClient, user: &str) {
-    let token = api.session(user, PASSWORD).await;
+async fn slow_reader_goes_offline_but_keeps_its_connection(api: &RestClient, user: &str) {
+    let token = ExternalClient::log_in(api.address, user, "phone").await.token;
     let mut socket = connect(api, &token).await;
     let mut received = 0;
     while received < MESSAGES {
         received +=
             read_frame(&mut socket, received < SLOW_MESSAGES).await.matches(&text()).count();
     }
-    let presence = format!("GET /v1/presence/{user}");
+    let presence = format!("/v1/presence/{user}");
     for online in [false, true] {
-        while api.call(&presence, &token, json!({})).await.1["online"] != online {
+        while api.with_token(&token).get(&presence).await["online"] != online {
             if online {
                 socket.write_all(&PONG).await.expect("the connection is open");
             }
@@ -88,13 +83,15 @@ async fn slow_reader_goes_offline_but_keeps_its_connection(api: RestClient, user
     }
 }
 
-async fn websocket_over_http2_delivers(api: RestClient, user: &str) {
+async fn websocket_over_http2_delivers(api: &RestClient, user: &str) {
+    let token = ExternalClient::log_in(api.address, user, "phone").await.token;
     let request = http::Request::connect("http://localhost/chat?encoding=text")
         .extension(h2::ext::Protocol::from_static("websocket"))
         .header("sec-websocket-version", "13")
-        .header("authorization", format!("Bearer {}", api.session(user, PASSWORD).await))
+        .header("authorization", format!("Bearer {token}"))
         .body(());
-    let link = TcpStream::connect(slow_tcp_link(api.node).await).await.expect("the link listens");
+    let link =
+        TcpStream::connect(slow_tcp_link(api.address).await).await.expect("the link listens");
     let (mut sender, connection) = h2::client::handshake(link).await.expect("HTTP/2");
     tokio::spawn(connection);
     // The setting that enables extended CONNECT arrives in the node's first frame.
@@ -148,10 +145,10 @@ async fn client_sends(config: &Config, user: &str, transport: Transport) {
     }
 }
 
-async fn file_is_uploaded(api: RestClient, token: &str) {
-    let api = RestClient { node: slow_tcp_link(api.node).await, ..api };
-    let (status, body) = api.call_raw("POST /asset", token, &text().repeat(SLOW_MESSAGES)).await;
-    assert_eq!(status, 201, "{body}");
+async fn file_is_uploaded(user: RestClient) {
+    let user = user.via(slow_tcp_link(user.address).await);
+    let response = user.send("POST /asset", &[], text().repeat(SLOW_MESSAGES).as_bytes()).await;
+    assert_eq!(response.status, 201, "{}", response.json());
 }
 
 fn text() -> String {
@@ -226,8 +223,8 @@ async fn slow_udp_link(node: SocketAddr) -> SocketAddr {
     address
 }
 
-async fn connect(api: RestClient, token: &str) -> TcpStream {
-    let mut socket = TcpStream::connect(api.node).await.expect("the node listens");
+async fn connect(api: &RestClient, token: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(api.address).await.expect("the node listens");
     let upgrade = format!(
         "GET /chat?encoding=text HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\n\
          upgrade: websocket\r\nsec-websocket-version: 13\r\n\
@@ -239,26 +236,6 @@ async fn connect(api: RestClient, token: &str) -> TcpStream {
         head.push(socket.read_u8().await.expect("a response"));
     }
     socket
-}
-
-/// Sends a message until it is stored.
-async fn send(sender: &mut FramedConnection, to: &str, id: &str) {
-    let item =
-        json!({ "senderId": "ann", "receiverId": to, "messageId": id, "messageText": text() });
-    loop {
-        let frame = json!({ "payload": [item] }).to_string();
-        sender.writer.send(&mut [frame.into()].into()).await.expect("it is open");
-        let mut answer = Value::Null;
-        while answer["payload"][0]["messageId"] != id {
-            let frame = sender.reader.next().await.expect("it is open").expect("a frame");
-            answer = serde_json::from_slice(&frame).expect("JSON");
-        }
-        if answer["payload"][0]["receivedServer"] == true {
-            return;
-        }
-        assert_eq!(answer["payload"][0]["error"]["retryable"], true, "{answer}");
-        sleep(Duration::from_millis(200)).await;
-    }
 }
 
 /// Reads a frame, at 64 kbit/s if `is_slow`, and answers it if it is a ping.

@@ -14,12 +14,13 @@ use std::net::SocketAddr;
 
 use crate::load::{BackgroundLoad, Receivers, assert_history};
 use crate::node_clients::{Release, TestCluster, TestNode};
-use crate::remote_shards::{name_in, wait_until_balanced};
-use crate::synod::{TestHome, eventually, stderr};
+use crate::remote_shards::wait_until_balanced;
+use crate::synod::{TestHome, block_on, eventually, stderr};
 use api_types::cluster::ShardInfo;
 use client::Config;
-use harness::{http, ports};
+use harness::ports;
 use serde_json::{Value, json};
+use tests::{RestClient, name_in};
 
 /// The exit code of a node that is too old for its cluster, and of a rejected command.
 const REJECTED: i32 = 5;
@@ -78,26 +79,19 @@ impl RemoteData {
             ),
             ("POST /v1/messages".to_owned(), message),
         ] {
-            data.wait_for_answer(1, &request, &body.to_string(), "");
+            let client = if request.contains("/admin/") { data.backend(1) } else { data.user(1) };
+            block_on(client.ok(&request, body));
         }
         data
     }
 
-    /// Waits until `node`, which may have just started, answers with a body that has `expected`.
-    fn wait_for_answer(&self, node: usize, request: &str, body: &str, expected: &str) {
-        let authorization = format!("Bearer {}", self.api_key);
-        let user = name_in(&self.shard, "user");
-        let mut headers = vec![("authorization", authorization.as_str())];
-        if !request.contains("/admin/") {
-            headers.push(("synod-user", &user));
-        }
-        eventually(&format!("node {node} answers {request}"), || {
-            let response = http::call(self.plain[node - 1], request, &headers, body.as_bytes());
-            let Ok((status, answer)) = response else { return false };
-            let answer = String::from_utf8_lossy(&answer);
-            assert!(matches!(status, ..300 | 503 | 504), "{request} on node {node}: {answer}");
-            status < 300 && answer.contains(expected)
-        });
+    /// The client retries, because nodes and shards restart under load.
+    fn backend(&self, node: usize) -> RestClient {
+        RestClient::new(self.plain[node - 1]).with_token(&self.api_key).retrying()
+    }
+
+    fn user(&self, node: usize) -> RestClient {
+        self.backend(node).as_user(&name_in(&self.shard, "user"))
     }
 
     /// Reads the message in three ways through `node`, which must ask the shard's replicas.
@@ -105,7 +99,9 @@ impl RemoteData {
         let history = format!("GET /messages/{}", name_in(&self.shard, "group"));
         let search = format!("GET /v1/search?q={}", Self::TEXT);
         for request in ["GET /v1/conversations", &history, &search] {
-            self.wait_for_answer(node, request, "", Self::TEXT);
+            eventually(&format!("node {node} answers {request}"), || {
+                block_on(self.user(node).ok(request, Value::Null)).to_string().contains(Self::TEXT)
+            });
         }
         let shards = wait_until_balanced(cluster);
         let shard = shards.iter().find(|shard| shard.group == self.shard.group);

@@ -12,9 +12,10 @@ use crate::tree::SourceTree;
 /// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
 /// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
-const LAYERS: [(&str, i8); 34] = [
+const LAYERS: [(&str, i8); 35] = [
     ("planted", -1),
     ("checkers", 0),
+    ("test-macros", 0),
     ("chat", 0),
     ("cluster-config", 0),
     ("store", 0),
@@ -40,8 +41,8 @@ const LAYERS: [(&str, i8); 34] = [
     ("common", 11),
     ("demo", 12),
     ("bench", 12),
-    ("synod", 13),
-    ("tests", 12),
+    ("synod", 14),
+    ("tests", 13),
     ("sim", 12),
     ("fuzz", 12),
     ("perf", 12),

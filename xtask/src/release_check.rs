@@ -18,7 +18,7 @@ use crate::{paths, subprocess, upgrade};
 ///
 /// A step that starts with `synod` runs the binary of the `build` step instead. `cargo run` could
 /// resolve other features and build it again. One that starts with `./` is a script.
-const STEPS: [(&str, &str); 20] = [
+const STEPS: [(&str, &str); 21] = [
     ("build", "build --release --locked --no-default-features --package synod --package jepsen"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -33,16 +33,18 @@ const STEPS: [(&str, &str); 20] = [
     ("upgrade", "xtask upgrade"),
     // For both options, see `docs/decisions/0085-latency-in-the-release-check.md`.
     ("lifecycle", "xtask jepsen lifecycle --stalls-only --rate 500"),
-    // The integration tests again, with each node in its own process instead of a task.
-    ("processes", "test --workspace --test integration"),
-    // And again with more nodes than replicas.
-    ("six-nodes", "SYNOD_TEST_NODES=6 test --workspace --test integration"),
-    ("seeds", "xtask sim sweep --release --from 1 --count 1000 --planted none"),
+    // The tests of features again: with new seeds, and then on processes of the shipped binary.
+    ("feature-seeds", "SYNOD_TEST_SEED=random test --workspace --test integration"),
+    ("processes", "SYNOD_TEST_BINARY=target/release/synod test --workspace --test integration"),
+    // Without `--from`, each run starts at a new seed.
+    ("seeds", "xtask sim sweep --release --count 1000 --planted none"),
     ("planted-bugs", "xtask sim planted-bugs --release"),
     // Without `--seed`, each run tries new inputs.
     ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
     ("third-party-clients", "xtask external-clients --built target/release"),
     ("s3", "xtask s3"),
+    // Unlike in CI, with rustdoc.
+    ("verify", "xtask verify"),
     ("dist", "xtask dist"),
     ("package", "./deploy/debian/try.sh"),
     ("soak", "xtask perf soak --binary target/release/synod"),
@@ -119,7 +121,6 @@ fn run_steps(
         };
         let status = program
             .args(arguments.split_whitespace())
-            .env("SYNOD_TEST_NODE", paths::target_dir().join("debug/test_node"))
             .envs(variable)
             .envs(previous_release.as_ref().map(|path| (upgrade::PREVIOUS_RELEASE_VARIABLE, path)))
             .current_dir(paths::workspace_root())

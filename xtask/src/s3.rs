@@ -11,7 +11,7 @@ use crate::subprocess;
 /// An in-memory S3 server that supports multipart uploads and conditional requests.
 const SERVER_PACKAGE: &str = "moto[server]==5.2.1";
 
-/// Installs the server if needed and runs the test against it.
+/// Installs the server if needed, builds `synod`, and runs the tests with both.
 pub(crate) fn run() -> bool {
     let dir = std::env::current_dir().unwrap_or_default().join("target").join("s3");
     let server = dir.join("bin").join("moto_server");
@@ -20,8 +20,9 @@ pub(crate) fn run() -> bool {
         return false;
     }
     // `--workspace` resolves the same dependency features as the tests, so they are built once.
-    let test = ["test", "--workspace", "--features", "tests/s3", "--test", "object_store"];
-    succeeds(subprocess::cargo().args(test).env("SYNOD_S3_SERVER", server))
+    let test = ["test", "--workspace", "--test", "object_store"];
+    succeeds(subprocess::cargo().args(["build", "--workspace", "--bin", "synod"]))
+        && succeeds(subprocess::cargo().args(test).env("SYNOD_S3_SERVER", server))
 }
 
 fn install(dir: &Path) -> bool {

@@ -7,11 +7,11 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FormatFields, FormattedFields};
 
-/// Keeps the first value of a field that is recorded repeatedly. The default appends them all, so
-/// the line of a request would grow with each of its reads and writes that fails.
-pub(super) struct FirstValues;
+/// Keeps the last value of a field that is recorded repeatedly, as the JSON log does. The default
+/// appends them all, so the line of a request would grow with each read or write that fails.
+pub(super) struct LastValues;
 
-impl<'writer> FormatFields<'writer> for FirstValues {
+impl<'writer> FormatFields<'writer> for LastValues {
     fn format_fields<R: RecordFields>(&self, writer: Writer<'writer>, fields: R) -> fmt::Result {
         DefaultFields::new().format_fields(writer, fields)
     }
@@ -24,9 +24,11 @@ impl<'writer> FormatFields<'writer> for FirstValues {
         let mut added = String::from(" ");
         self.format_fields(Writer::new(&mut added), fields)?;
         let name = added.split_inclusive('=').next().unwrap_or_default();
-        if !current.fields.contains(name) {
-            current.fields.push_str(&added);
+        if let Some((before, old)) = current.fields.rsplit_once(name) {
+            let after = old.find(' ').map_or("", |end| &old[end..]);
+            current.fields = format!("{before}{after}");
         }
+        current.fields.push_str(&added);
         Ok(())
     }
 }
@@ -40,7 +42,7 @@ mod tests {
     #[test]
     fn a_field_that_is_recorded_again_is_logged_once() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let log = tracing_subscriber::fmt().with_ansi(false).fmt_fields(FirstValues);
+        let log = tracing_subscriber::fmt().with_ansi(false).fmt_fields(LastValues);
         let log = log.with_writer(file.reopen().expect("it exists")).finish();
         tracing::subscriber::with_default(log, || {
             let span = tracing::error_span!("http", id = "shard=", shard = Empty).entered();
@@ -48,6 +50,6 @@ mod tests {
             tracing::warn!("failed");
         });
         let line = std::fs::read_to_string(file.path()).expect("it exists");
-        assert!(line.contains(r#"http{id="shard=" shard=1}"#), "{line}");
+        assert!(line.contains(r#"http{id="shard=" shard=2}"#), "{line}");
     }
 }

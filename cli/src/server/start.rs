@@ -27,7 +27,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt};
 
 use crate::server::args::StartArgs;
-use crate::server::log_fields::FirstValues;
+use crate::server::log_fields::LastValues;
 
 /// How long a node may take to stop gracefully after its parent process is gone. Also limits the
 /// runtime's shutdown.
@@ -148,7 +148,7 @@ fn init_logging(log: &LogConfig, queue: LogQueue) -> Result<SetLogFilter, Failur
     let layer = if log.json {
         layer.json().boxed()
     } else {
-        layer.with_ansi(false).fmt_fields(FirstValues).boxed()
+        layer.with_ansi(false).fmt_fields(LastValues).boxed()
     };
     let installed = tracing_subscriber::registry().with(filter).with(layer).try_init();
     installed.map_err(|e| Failure::internal(format!("cannot initialize logging: {e}")))?;

@@ -5,6 +5,7 @@
 //! and bodies that are padded to their limit.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use chat::ConversationId;
@@ -14,6 +15,7 @@ use chat::limits::{
 };
 use futures::StreamExt as _;
 use proto::frames::{self, change_message, read_history, send};
+use tokio::time::sleep;
 use transport::client_listener::{ANONYMOUS_BODY_BYTES_MAX, REQUEST_BODY_BYTES_MAX};
 
 use self::Caller::{Anonymous, ApiKey, Operator, User};
@@ -28,6 +30,7 @@ const UNPAGED: [&str; 3] =
 const FEED_PAGE_BYTES_MAX: usize = 4 << 20;
 /// So many of the largest texts take twice [`RESPONSE_BYTES_MAX`] in JSON.
 const LARGE_ITEMS: usize = 6;
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Caller {
@@ -40,8 +43,10 @@ enum Caller {
 /// Sends the inputs, and records which routes have had one.
 struct Inputs<'a> {
     target: &'a Target<'a>,
-    /// The token of the user, with any further header lines.
+    /// The token of the user.
     token: String,
+    /// Further headers for each request.
+    headers: Vec<(&'static str, &'static str)>,
     /// The other members of the largest group.
     members: Vec<String>,
     /// The values of the path parameters, by name.
@@ -64,10 +69,11 @@ impl Inputs<'_> {
     }
 
     /// Sends `body` to `route`, such as `GET /v1/groups/{group}/bans?limit=100`.
-    async fn try_send(&mut self, caller: Caller, route: &str, body: &[u8]) -> Response {
-        let fill =
-            |path: String, (name, value): (_, &String)| path.replace(&format!("{{{name}}}"), value);
-        let request = self.parameters.iter().fold(route.to_owned(), fill);
+    async fn try_send(&mut self, caller: Caller, route: &str, body: &[u8]) -> HttpResponse {
+        let mut request = route.to_owned();
+        for (name, value) in &self.parameters {
+            request = request.replace(&format!("{{{name}}}"), value);
+        }
         let token = match caller {
             Anonymous => "",
             User => &self.token,
@@ -78,8 +84,8 @@ impl Inputs<'_> {
         let admitted = async {
             loop {
                 // An earlier input may have left a debt, or a backlog in the shards.
-                match self.target.request(&request, token, body).await {
-                    Response { status: 429 | 503, .. } => {}
+                match self.target.rest.with_token(token).send(&request, &self.headers, body).await {
+                    HttpResponse { status: 429 | 503, .. } => sleep(RETRY_PAUSE).await,
                     response => return response,
                 }
             }
@@ -95,9 +101,9 @@ impl Inputs<'_> {
         response
     }
 
-    async fn send_bytes(&mut self, caller: Caller, route: &str, body: &[u8]) -> Response {
+    async fn send_bytes(&mut self, caller: Caller, route: &str, body: &[u8]) -> HttpResponse {
         let response = self.try_send(caller, route, body).await;
-        assert!(response.status < 300, "{route}: {}", response.body);
+        assert!(response.status < 300, "{route}: {}", response.json());
         response
     }
 
@@ -115,7 +121,7 @@ impl Inputs<'_> {
     /// Calls a route that this cluster must refuse, for lack of what the route acts on.
     async fn send_refused(&mut self, caller: Caller, route: &str, body: Value) {
         let response = self.try_send(caller, route, &padded(caller, &body)).await;
-        assert!((400..500).contains(&response.status), "{route}: {}", response.body);
+        assert!((400..500).contains(&response.status), "{route}: {}", response.json());
     }
 }
 
@@ -147,8 +153,14 @@ fn every_route_and_frame_is_charged_for_its_most_expensive_input() {
             target.prepare(&format!("PUT /v1/admin/users/{name}"), &target.key, json!({})).await;
         };
         futures::stream::iter(&members).for_each_concurrent(32, create).await;
-        let (token, parameters, covered) = Default::default();
-        let inputs = &mut Inputs { target, token, members, parameters, covered };
+        let inputs = &mut Inputs {
+            target,
+            token: String::new(),
+            headers: Vec::new(),
+            members,
+            parameters: BTreeMap::new(),
+            covered: BTreeSet::new(),
+        };
         Box::pin(account_routes(inputs)).await;
         Box::pin(group_routes(inputs)).await;
         Box::pin(message_routes(inputs)).await;
@@ -281,8 +293,8 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         message["groupId"] = Value::Null;
         message["receiverId"] = json!("mallory");
         message["mentions"] = json!([]);
-        let sender = crate::api::as_user(&inputs.target.key, &inputs.members[number]);
-        let sent = inputs.target.prepare("POST /v1/messages", &sender, message).await;
+        let sender = inputs.target.preparing(&inputs.target.key).as_user(&inputs.members[number]);
+        let sent = sender.ok("POST /v1/messages", message).await;
         let reason = "r".repeat(REPORT_REASON_BYTES_MAX);
         let report = json!({ "canonicalId": sent["canonicalId"], "reason": reason });
         inputs.send(User, "POST /v1/reports", report).await;
@@ -330,15 +342,19 @@ async fn file_routes(inputs: &mut Inputs<'_>) {
         inputs.token = token;
         inputs.call_each(User, &[&format!("GET {path}"), &format!("DELETE {path}")]).await;
     }
-    let token = inputs.token.clone();
-    inputs.token = with_tus_headers(&token, 2 * file.len());
+    inputs.headers = vec![
+        ("tus-resumable", "1.0.0"),
+        ("upload-length", "2000000"),
+        ("upload-offset", "0"),
+        ("content-type", "application/offset+octet-stream"),
+    ];
     let upload = inputs.send_bytes(User, "POST /v1/uploads", b"").await;
-    inputs.set("upload", upload.location().rsplit('/').next());
+    inputs.set("upload", upload.header("location").expect("a location").rsplit('/').next());
     inputs.send_bytes(User, "PATCH /v1/uploads/{upload}", &file).await;
     let routes =
         ["OPTIONS /v1/uploads", "HEAD /v1/uploads/{upload}", "DELETE /v1/uploads/{upload}"];
     inputs.call_each(User, &routes).await;
-    inputs.token = token;
+    inputs.headers.clear();
     inputs.set("id", message);
 }
 

@@ -1,7 +1,6 @@
 //! Floods from one account or address, beside a bystander who must get no error.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,9 +9,8 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use h2::client::ResponseFuture;
 use proto::frames::{MessageBody, Send, Typing, send};
-use tokio::net::TcpListener;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::load::user;
@@ -45,7 +43,7 @@ impl<'a> Bystander<'a> {
             [("POST /v1/messages", message.to_string()), ("GET /v1/conversations", String::new())]
         {
             let response = self.target.request(request, &self.token, body.as_bytes()).await;
-            assert!(response.status < 300, "{request}: {}", response.body);
+            assert!(response.status < 300, "{request}: {}", response.json());
         }
     }
 
@@ -108,7 +106,7 @@ fn floods_of_valid_messages_and_of_forged_tokens_leave_others_served() {
         let forged = format!("{claims}.{}", "A".repeat(86));
         let request = |_| target.request("GET /v1/blocks", &forged, b"");
         for response in bystander.beside(join_all((0..200).map(request))).await {
-            assert!([401, 429].contains(&response.status), "{}", response.body);
+            assert!([401, 429].contains(&response.status), "{}", response.json());
         }
     });
 }
@@ -117,10 +115,10 @@ async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &
     // More than a scan reads, so that the unread count must come from the counters.
     const MESSAGES: usize = 70;
     let target = bystander.target;
-    let sender = crate::api::as_user(&target.key, "mallory");
+    let sender = target.preparing(&target.key).as_user("mallory");
     for id in 0..MESSAGES {
         let message = json!({ "receiverId": "victim", "messageId": id.to_string(), "messageText": largest_text() });
-        target.prepare("POST /v1/messages", &sender, message).await;
+        sender.ok("POST /v1/messages", message).await;
     }
     let list = target.prepare("GET /v1/conversations", victim, json!({})).await;
     assert_eq!(list["conversations"][0]["unread"], MESSAGES);
@@ -133,7 +131,7 @@ async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &
             assert!(
                 page.status == 429 || page.json()["next_after_id"].is_string(),
                 "{}",
-                page.head
+                page.status
             );
         }
         if throttled(target, "cpu") > before {
@@ -195,7 +193,7 @@ async fn refused_commands_are_limited(target: &Target<'_>, mallory: &str) {
 async fn connections_are_capped(target: &Target<'_>, token: &str) {
     let mut open = Vec::new();
     loop {
-        let mut client = connect_http_2(target.rest.node).await;
+        let mut client = connect_http_2(target.rest.address).await;
         let request = http::Request::get("http://localhost/v1/blocks");
         let request = request.header("authorization", format!("Bearer {token}")).body(());
         let (response, _) = client.send_request(request.expect("valid"), true).expect("open");
@@ -260,7 +258,7 @@ impl UnfinishedPosts {
 fn unfinished_bodies_without_a_credential_leave_memory_for_users() {
     with_target(async |target| {
         let mut bystander = Bystander::new(target).await;
-        let client = target.rest.node;
+        let client = target.rest.address;
         let operations = target.cluster.nodes[0].operations;
         let resident_mib = || target.metric("process_resident_memory_bytes") / f64::from(1 << 20);
         let before = resident_mib();
@@ -277,63 +275,5 @@ fn unfinished_bodies_without_a_credential_leave_memory_for_users() {
             let _posts = bystander.beside(posts.wait_for_status(status)).await;
             assert!(resident_mib() < before + 256.0, "{path}: {before} to {} MiB", resident_mib());
         }
-    });
-}
-
-/// Answers one call of the hook. A call for `mallory` is counted, and waits for `release`.
-async fn answer_hook(mut stream: TcpStream, waiting: Arc<AtomicUsize>, release: CancellationToken) {
-    let mut call = Vec::new();
-    while !call.ends_with(b"}") && stream.read_buf(&mut call).await.is_ok_and(|count| count > 0) {}
-    if String::from_utf8_lossy(&call).contains("mallory") {
-        waiting.fetch_add(1, Ordering::Relaxed);
-        release.cancelled().await;
-    }
-    let response =
-        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 14\r\n\r\n{\"allow\":true}";
-    let _ = stream.write_all(response.as_bytes()).await;
-}
-
-#[test]
-fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
-    const SHARE: usize = 64;
-    const HOOK_TIMEOUT_S: u64 = 5;
-    with_target(async |target| {
-        let mut bystander = Bystander::new(target).await;
-        let mallory = target.user("mallory").await;
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let url = format!("http://{}/", listener.local_addr().expect("bound"));
-        let waiting = Arc::new(AtomicUsize::new(0));
-        let release = CancellationToken::new();
-        let counter = Arc::clone(&waiting);
-        let released = release.clone();
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(answer_hook(stream, Arc::clone(&counter), released.clone()));
-            }
-        });
-        let hook = json!({ "url": url, "timeoutMs": HOOK_TIMEOUT_S * 1000 });
-        target.prepare("PUT /v1/admin/hooks/before-send", &target.key, hook).await;
-        let started_at = Instant::now();
-        let mut responses = FuturesUnordered::new();
-        for connection in 0..9 {
-            let mut client = connect_http_2(target.rest.node).await;
-            for stream in 0..STREAMS_PER_CONNECTION {
-                let request = http::Request::post("http://localhost/v1/messages");
-                let request = request.header("authorization", format!("Bearer {mallory}")).body(());
-                client = client.ready().await.expect("open");
-                let (response, mut body) =
-                    client.send_request(request.expect("valid"), false).expect("open");
-                let id = format!("{connection}-{stream}");
-                let message = json!({ "receiverId": "bob", "messageId": id, "messageText": "x" });
-                body.send_data(message.to_string().into(), true).expect("open");
-                responses.push(response);
-            }
-        }
-        bystander.beside(responses.next()).await;
-        // Each call that times out makes room for another.
-        let calls = waiting.load(Ordering::Relaxed);
-        let allowed = SHARE * (1 + started_at.elapsed().as_secs() / HOOK_TIMEOUT_S) as usize;
-        assert!((1..=allowed).contains(&calls), "{calls} calls, of which {allowed} are allowed");
-        release.cancel();
     });
 }

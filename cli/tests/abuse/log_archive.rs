@@ -30,7 +30,7 @@ fn log_archive_holds_no_refused_or_repeated_message() {
             let body = json!({ field: to, "messageId": "m", "messageText": text }).to_string();
             for _ in 0..4 {
                 let response = target.request("POST /v1/messages", &mallory, body.as_bytes()).await;
-                assert_eq!(response.status < 300, is_ok, "{}", response.body);
+                assert_eq!(response.status < 300, is_ok, "{}", response.json());
             }
         }
         assert_eq!((archive_bytes() - before) / TEXT_BYTES, 1, "only the stored message");

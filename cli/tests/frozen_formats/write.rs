@@ -3,10 +3,11 @@
 use std::fs;
 
 use chat::{ConversationId, GroupId};
-use harness::{TestNode, http};
+use harness::TestNode;
 use serde_json::{Value, json};
 
 use super::{Expected, Read, Site, WRITTEN_AT};
+use crate::api::metric;
 use crate::load::user;
 use crate::synod::eventually;
 
@@ -58,7 +59,7 @@ pub(super) fn write_site() -> Site {
     let replay_to = writer.wait_for_log_archive();
     writer.operator(&["backup", "now"]);
     let read = |user: Option<&str>, path: &str| {
-        let mut response = writer.site.call(&format!("GET {path}"), (&writer.api_key, user), b"");
+        let mut response = writer.site.call(&format!("GET {path}"), &writer.api_key, user, b"");
         // A search reports the time of the request.
         response.as_object_mut().map(|fields| fields.remove("indexedThrough"));
         Read { user: user.map(str::to_owned), path: path.to_owned(), response }
@@ -97,11 +98,11 @@ impl Writer {
 
     fn admin(&self, method: &str, path: &str, body: Value) -> Value {
         let request = format!("{method} /v1/admin/{path}");
-        self.site.call(&request, (&self.api_key, None), body.to_string().as_bytes())
+        self.site.call(&request, &self.api_key, None, body.to_string().as_bytes())
     }
 
     fn act(&self, user: &str, request: &str, body: Value) -> Value {
-        self.site.call(&resolve(request), (&self.api_key, Some(user)), body.to_string().as_bytes())
+        self.site.call(&resolve(request), &self.api_key, Some(user), body.to_string().as_bytes())
     }
 
     /// Sends a message whose id is its text, and returns its path.
@@ -119,8 +120,12 @@ impl Writer {
             let profile = json!({ "displayName": user.to_uppercase(), "custom": { "plan": 1 }, "password": PASSWORD.trim() });
             self.admin("PUT", &format!("users/{user}"), profile);
         }
-        let ann = (self.api_key.as_str(), Some("ann"));
-        self.site.call("PUT /v1/users/me/avatar", ann, b"\x89PNG\r\n\x1a\nimage");
+        self.site.call(
+            "PUT /v1/users/me/avatar",
+            &self.api_key,
+            Some("ann"),
+            b"\x89PNG\r\n\x1a\nimage",
+        );
         self.act("ann", "PUT /v1/users/me/settings", json!({ "hidePresence": true }));
         self.admin("POST", "webhooks", json!({ "url": DEAD_URL }));
         // More members than a group whose receipts are computed from its cursors.
@@ -132,7 +137,7 @@ impl Writer {
             json!({ "type": "message", "groupId": "old", "senderId": "bob", "messageId": "1", "messageText": "imported", "timestamp": "2020-02-02T02:02:02Z" }),
         ]);
         let lines: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        self.site.call("POST /v1/admin/import", (&self.api_key, None), lines.as_bytes());
+        self.site.call("POST /v1/admin/import", &self.api_key, None, lines.as_bytes());
         self.act("ann", "POST /v1/groups", json!({ "groupId": "crowd", "members": crowd }));
         self.send("ann", "to many", json!({ "groupId": "crowd" }));
         self.act("member-0", "PUT /v1/conversations/crowd/read", json!({ "sequence": 1 }));
@@ -155,9 +160,8 @@ impl Writer {
             json!({ "messageText": "Grüße 你好 ".repeat(400) }),
         );
         self.act("bob", &format!("PUT {first}/reaction"), json!({ "reaction": "👍" }));
-        let upload = |bytes| {
-            text(&self.site.call("POST /asset", (&self.api_key, Some("ann")), bytes)["uri"])
-        };
+        let upload =
+            |bytes| text(&self.site.call("POST /asset", &self.api_key, Some("ann"), bytes)["uri"]);
         let file = upload(b"\xff\x00 a file");
         self.send("ann", "a file", json!({ "groupId": "team", "attachmentURI": [file] }));
         let withdrawn = upload(b"\xff\x00 another");
@@ -201,7 +205,7 @@ impl Writer {
     fn write_devices(&self) {
         let session = || text(&self.admin("POST", "users/cat/sessions", json!({}))["accessToken"]);
         let call = |token: &str, request: &str, body: Value| {
-            self.site.call(request, (token, None), body.to_string().as_bytes())
+            self.site.call(request, token, None, body.to_string().as_bytes())
         };
         let ended = session();
         let phone = session();
@@ -210,7 +214,14 @@ impl Writer {
         call(&ended, "POST /v1/messages", message);
         call(&ended, "DELETE /v1/sessions/current", json!({}));
         call(&phone, "POST /v1/push", json!({ "kind": "webhook", "url": DEAD_URL }));
-        call(&phone, "POST /v1/push", crate::data_ownership::subscription(DEAD_URL));
+        // The example keys of RFC 8291.
+        let subscription = json!({
+            "kind": "webpush",
+            "endpoint": DEAD_URL,
+            "p256dh": "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4",
+            "auth": "BTBZMqHH6r4Tts7J_aSIgg",
+        });
+        call(&phone, "POST /v1/push", subscription);
         let key_id = "1".repeat(32);
         call(&phone, "PUT /v1/users/me/key-backup", json!({ "keyId": key_id }));
         let entries = json!({ "keyId": key_id, "put": [{ "id": "v/ann", "data": "AA==" }] });
@@ -242,12 +253,8 @@ impl Writer {
         self.wait_for_metric("synod_push_dead_letters_total{kind=\"webhook\"}", 1);
     }
 
-    fn wait_for_metric(&self, series: &str, at_least: u64) {
-        eventually(series, || {
-            let metrics = http::get(self.site.node.operations, "/metrics").unwrap_or_default();
-            let mut values = metrics.lines().filter_map(|line| line.strip_prefix(series));
-            values.any(|value| value.trim().parse().is_ok_and(|value: u64| value >= at_least))
-        });
+    fn wait_for_metric(&self, series: &str, at_least: u32) {
+        eventually(series, || metric(self.site.node.operations, series) >= f64::from(at_least));
     }
 
     /// Restarts the node gracefully, which writes all rows to the tables.

@@ -4,45 +4,45 @@
 use api_types::cluster::ShardInfo;
 use chat::{ConversationId, GroupId};
 use serde_json::{Value, json};
+use tests::{ExternalClient, PASSWORD, RestClient, name_in, payload_items, wait_until};
 
-use super::{NODES, User, elements, has_message, name_in, shard_of};
-use crate::api::RestClient;
+use super::{NODES, elements};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TestHome, eventually, stderr, stdout};
 
-const LIST: &str = "GET /v1/conversations";
+const LIST: &str = "/v1/conversations";
 
-/// Loses the voters of the shard of `slot`, of which one may be down already.
+/// Loses the voters of the shard `lost`.
 pub(super) async fn lose_a_shard_and_merge(
-    gateway: &User,
+    gateway: &RestClient,
     home: &TestHome,
     cluster: &mut TestCluster<'_>,
     shards: &[ShardInfo],
-    slot: u16,
+    lost: &ShardInfo,
 ) {
-    let lost = shard_of(shards, slot);
     let lost_voters =
         |shard: &ShardInfo| shard.voters.iter().filter(|id| lost.voters.contains(id)).count();
     // With two surviving voters, one has every acknowledged write.
     let kept = shards.iter().find(|shard| lost_voters(shard) <= 1).expect("such a shard exists");
     let [dan, old, gone] = ["dan", "old", "gone"].map(|prefix| name_in(lost, prefix));
     let [eve, current, late] = ["eve", "current", "late"].map(|prefix| name_in(kept, prefix));
-    let dan = Box::pin(User::sign_up(&dan, gateway.api, gateway.config.clone())).await;
-    let eve = Box::pin(User::sign_up(&eve, gateway.api, gateway.config.clone())).await;
-    let create = |group: &str| json!({ "groupId": group, "members": [dan.name] });
+    ExternalClient::register(gateway.address, &dan).await;
+    let owner = ExternalClient::register(gateway.address, &eve).await.rest();
+    let create = |group: &str| json!({ "groupId": group, "members": [dan] });
     for group in [&old, &current] {
-        eve.ok("POST /v1/groups", create(group)).await;
-        send(&eve, group, "before").await;
+        owner.ok("POST /v1/groups", create(group)).await;
+        send(&owner, group, "before").await;
     }
     let backup = take_backup(cluster);
     for group in [&gone, &late] {
-        eve.ok("POST /v1/groups", create(group)).await;
+        owner.ok("POST /v1/groups", create(group)).await;
     }
     for group in [&old, &current, &late] {
-        send(&eve, group, "after").await;
+        send(&owner, group, "after").await;
     }
-    eve.poll(LIST, |list| listed_groups(list).len() == 4).await;
+    wait_until("all groups are listed", async || listed_groups(&owner.get(LIST).await).len() == 4)
+        .await;
 
     (1..=NODES).for_each(|node| cluster.kill(node));
     let survivors = (1..).zip(&cluster.nodes).filter(|(id, _)| !lost.voters.contains(id));
@@ -52,8 +52,8 @@ pub(super) async fn lose_a_shard_and_merge(
     let expected: Vec<_> = expected.map(|shard| shard.group).collect();
     assert_eq!(plan["shardsWithoutSurvivor"], json!(expected), "{plan}");
 
-    let api = RestClient { node: free(), host: 1 };
-    let sections = format!("plain = \"{}\"\n[storage]\nsegment_bytes = 2097152\n", api.node);
+    let api = RestClient::new(free()).retrying();
+    let sections = format!("plain = \"{}\"\n[storage]\nsegment_bytes = 2097152\n", api.address);
     let mut node = TestNode::with_defaults(home, NODES + 1, &sections);
     // Naming the backup leaves out the log archive, which may have the later writes by now.
     let source = ["merge", "--from", backup.dir.as_str(), "--backup", backup.id.as_str()];
@@ -66,23 +66,27 @@ pub(super) async fn lose_a_shard_and_merge(
     node.wait_until_serving();
     cluster.nodes.push(node);
 
-    for user in [&dan, &eve] {
-        let user = Box::pin(User::sign_in(&user.name, api, user.config.clone())).await;
-        Box::pin(check_merged_groups(&user, [&current, &late, &old])).await;
-    }
-}
-
-/// `current` and `late` are in a surviving shard, and `old` is in one from the backup. Only `late`
-/// was created after the backup.
-async fn check_merged_groups(user: &User, [current, late, old]: [&str; 3]) {
-    let list = user.ok(LIST, json!({})).await;
-    assert_eq!(listed_groups(&list), [current, late, old], "{}: {list}", user.name);
-    for (group, before, after) in [(current, true, true), (late, false, true), (old, true, false)] {
-        send(user, group, &user.name).await;
-        let id = ConversationId::group(&GroupId::parse(group).expect("a valid name"));
-        let page = user.ok(&format!("GET /v1/conversations/{id}/messages"), json!({})).await;
-        let found = ["before", "after", user.name.as_str()].map(|text| has_message(&page, text));
-        assert_eq!(found, [before, after, true], "{group}: {page}");
+    for name in [&dan, &eve] {
+        let session =
+            api.ok("POST /v1/sessions", json!({ "userId": name, "password": PASSWORD })).await;
+        let user = api.with_token(session["accessToken"].as_str().expect("a token"));
+        let list = user.get(LIST).await;
+        assert_eq!(listed_groups(&list), [&current, &late, &old], "{name}: {list}");
+        // `current` and `late` are in a surviving shard, and `old` is in one from the backup. Only
+        // `late` was created after the backup.
+        for (group, before, after) in
+            [(&current, true, true), (&late, false, true), (&old, true, false)]
+        {
+            send(&user, group, name).await;
+            let id = ConversationId::group(&GroupId::parse(group).expect("a valid name"));
+            let page = payload_items(&user.get(&format!("{LIST}/{id}/messages")).await);
+            let has = |text: &str| page.iter().any(|item| item["messageText"] == text);
+            assert_eq!(
+                ["before", "after", name].map(has),
+                [before, after, true],
+                "{group}: {page:?}"
+            );
+        }
     }
 }
 
@@ -111,7 +115,7 @@ fn recover(home: &TestHome, args: &[&str], option: &str, files: &[&str]) -> Valu
     serde_json::from_str(&stdout(&output)).expect("JSON")
 }
 
-async fn send(user: &User, group: &str, text: &str) {
+async fn send(user: &RestClient, group: &str, text: &str) {
     let message = json!({ "groupId": group, "messageId": text, "messageText": text });
     user.ok("POST /v1/messages", message).await;
 }

@@ -9,18 +9,20 @@ use std::path::Path;
 use client::{AdminClient, Config};
 use harness::Cluster;
 pub use harness::{Release, TestNode};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tests::RestClient;
 
-use crate::synod::{TestHome, eventually, http_request_with_token, stderr, stdout};
+use crate::synod::{TestHome, block_on, eventually, stderr, stdout};
 
 /// Posts to a protected route of the operations port, with a token signed by the node's key.
-/// Returns the whole HTTP response.
-pub fn post_signed(test_node: &TestNode, path: &str, body: &str) -> String {
+/// Returns the status.
+pub fn post_signed(test_node: &TestNode, path: &str, body: Value) -> u16 {
     let config = node::config::Config::load(Path::new(test_node.config_path()));
     let token =
         node::identity::request_token(&config.expect("a valid file"), &node::SystemClock, path);
     let token = token.expect("a node that was started has a key");
-    http_request_with_token(test_node.operations, "POST", path, &token, body)
+    let client = RestClient::new(test_node.operations).with_token(&token);
+    block_on(client.call(&format!("POST {path}"), body)).0
 }
 
 /// A cluster in a test's home.
@@ -55,15 +57,13 @@ impl<'a> TestCluster<'a> {
         nodes: usize,
         release: &Release,
     ) -> TestCluster<'a> {
-        let mut first = TestNode::prepare(home, 1);
-        first.release = release.clone();
-        let mut cluster = TestCluster::bootstrap(home, first, nodes.saturating_sub(1).max(1));
-        let join = cluster.join_token.clone();
-        for number in 2..=nodes {
+        let prepare = |number| {
             let mut test_node = TestNode::prepare(home, number);
             test_node.release = release.clone();
-            cluster.join(test_node, &join);
-        }
+            test_node
+        };
+        let mut cluster = TestCluster::bootstrap(home, prepare(1), nodes.saturating_sub(1).max(1));
+        cluster.join_all((2..=nodes).map(prepare));
         cluster
     }
 
@@ -78,6 +78,32 @@ impl<'a> TestCluster<'a> {
         self.add(test_node, Some(token)).unwrap_or_else(|error| panic!("{error}"));
         let added = self.nodes.last().expect("the node was just added");
         eventually("the node is ready", || added.id_if_ready(&self.get(&["nodes"])).is_some());
+    }
+
+    /// Starts these nodes with the join token of `init`, and waits until the cluster lists all as
+    /// ready. They get their ids in this order, and catch up at the same time.
+    pub fn join_all(&mut self, nodes: impl IntoIterator<Item = TestNode>) {
+        let token = self.join_token.clone();
+        for test_node in nodes {
+            self.add(test_node, Some(&token)).unwrap_or_else(|error| panic!("{error}"));
+        }
+        eventually("the nodes are ready", || {
+            let listing = self.get(&["nodes"]);
+            self.nodes.iter().all(|test_node| test_node.id_if_ready(&listing).is_some())
+        });
+    }
+
+    /// Waits until no moves are running or planned.
+    pub fn wait_for_moves(&self) {
+        eventually("no moves are running or planned", || {
+            let plan = self.get(&["plan"]);
+            plan["moving"] == json!([]) && plan["moves"] == json!([])
+        });
+    }
+
+    /// Partitions `node` from `others`, replacing its previous partition. Needs `faults.enabled`.
+    pub fn partition(&self, node: usize, others: &[u64]) {
+        assert_eq!(post_signed(&self.nodes[node - 1], "/fault", json!({ "cut": others })), 200);
     }
 
     /// Waits until every node votes in `shards` shards. Before that, losing one node may cost a
@@ -222,6 +248,5 @@ impl<'a> TestCluster<'a> {
 }
 
 fn blocking_get(client: &AdminClient, path: &[&str]) -> Value {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(client.get(path)).unwrap_or_default()
+    block_on(client.get(path)).unwrap_or_default()
 }

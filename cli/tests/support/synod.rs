@@ -13,13 +13,23 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::{Child, Output, Stdio},
-    sync::mpsc,
+    sync::{LazyLock, mpsc},
     time::Instant,
 };
 
-pub use harness::http::{fetch_status, http_request, http_request_with_token};
+pub use harness::http::fetch_status;
 use harness::{Home, Polling};
 pub use harness::{TEST_TIMEOUT, eventually, signal};
+use tokio::runtime::{Builder, Runtime};
+
+/// Waits for `future` in synchronous code, which an asynchronous test may call if its runtime is
+/// multi-threaded.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+        Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    });
+    tokio::task::block_in_place(|| RUNTIME.block_on(future))
+}
 
 /// The home directory of one test, with the binary under test.
 pub struct TestHome {

@@ -184,6 +184,12 @@ impl BackgroundLoad {
     }
 }
 
+struct FinishedSend {
+    due: Instant,
+    text: String,
+    outcome: Result<SendReceipt, SendError>,
+}
+
 struct Sender {
     pair: usize,
     sent: SentMessages,
@@ -219,7 +225,8 @@ impl Sender {
             let text = format!("{:-<width$}", format!("{}.{number}", self.pair));
             let to = Recipient::User(self.sent.to.clone());
             let sending = client.submit(OutgoingMessage::text(to, text.clone()));
-            let sending = async move { (due, text, async { sending?.await }.await) };
+            let sending =
+                async move { FinishedSend { due, text, outcome: async { sending?.await }.await } };
             if let Some(interval) = interval {
                 in_flight.push(sending);
                 due += interval;
@@ -243,7 +250,8 @@ impl Sender {
         self.sent
     }
 
-    fn record(&mut self, (due, text, outcome): (Instant, String, Result<SendReceipt, SendError>)) {
+    fn record(&mut self, send: FinishedSend) {
+        let FinishedSend { due, text, outcome } = send;
         let latency = due.elapsed();
         let mut state = self.state.lock();
         state.pending.remove(&(due, self.pair));
@@ -371,7 +379,7 @@ impl Receivers {
 
     /// Asserts that each receiver got every message since it connected, once and in order.
     pub fn assert_delivered(self, sent: &[SentMessages]) {
-        for (pair, receiver) in self.0.into_iter().enumerate() {
+        for (pair, receiver) in self.0.iter().enumerate() {
             let [_, to] = pair_users(pair);
             let sent = sent.iter().find(|sent| sent.to == to).expect("each receiver has a sender");
             let last = sent.receipts.last().expect("messages were sent").0.seq.0;
@@ -380,10 +388,13 @@ impl Receivers {
                 let Ok(seq) = receiver.recv_timeout(CATCH_UP_TIMEOUT) else { break };
                 received.push(seq);
             }
-            received.extend(receiver.recv_timeout(DUPLICATE_WAIT));
             let first = *received.first().expect("messages were received");
             let expected: Vec<u64> = (first..=last).collect();
             assert_eq!(received, expected, "{to} received every message once and in order");
+        }
+        std::thread::sleep(DUPLICATE_WAIT);
+        for (pair, receiver) in self.0.iter().enumerate() {
+            assert_eq!(receiver.try_recv().ok(), None, "receiver {pair} got no late duplicate");
         }
     }
 }

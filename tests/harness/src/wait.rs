@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// How long a test waits for a condition, allowing for a loaded machine.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// The initial pause between two checks of a condition.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 
 /// How long and how often a condition is checked.
 #[derive(Debug, Clone, Copy)]

@@ -163,22 +163,33 @@ impl ChatConnection {
         self.send_ok(item).await
     }
 
-    /// Sends a message and returns its acknowledgement. Retries after a retryable error;
-    /// deduplication ensures that the message is stored only once.
+    /// Sends a message once, and returns its acknowledgement.
     ///
     /// # Panics
     /// If the message is refused.
     pub async fn send_ok(&mut self, item: Value) -> Value {
-        let mut response = self.request(item.clone()).await;
-        for _ in 0..crate::http::RETRIES_MAX {
-            if response["error"]["retryable"] != true {
-                break;
-            }
-            tokio::time::sleep(crate::http::RETRY_PAUSE).await;
-            response = self.request(item.clone()).await;
-        }
+        let response = self.request(item).await;
         assert_eq!(response["receivedServer"], json!(true), "{response}");
         response
+    }
+
+    /// Like [`Self::send_ok`], during a fault that the test has caused: repeats the message after a
+    /// retryable error.
+    ///
+    /// # Panics
+    /// If the message is refused for good, or on timeout.
+    pub async fn send_retrying(&mut self, item: Value) -> Value {
+        let attempts = async {
+            loop {
+                let response = self.request(item.clone()).await;
+                if response["error"]["retryable"] != true {
+                    assert_eq!(response["receivedServer"], json!(true), "{response}");
+                    return response;
+                }
+                crate::advance(crate::rest_client::RETRY_PAUSE).await;
+            }
+        };
+        with_timeout(attempts).await
     }
 
     /// Sends a message that must be refused, and returns the error.

@@ -1,67 +1,31 @@
-//! A test cluster. Its nodes run as tasks of the test process or, if `SYNOD_TEST_NODE` names a node
-//! executable, as child processes.
+//! A test cluster, whose nodes run in virtual time or as processes of the real binary.
 
-use std::ffi::OsString;
-use std::fmt::Write as _;
+mod builder;
+mod peer_network;
+mod virtual_node;
+
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::process::Stdio;
-use std::time::Duration;
+use std::sync::Arc;
 
-use futures::future::{BoxFuture, FutureExt as _};
+use api_types::cluster::ShardInfo;
+use cluster_config::FeatureLevel;
+use harness::{Home, TestNode};
+use node::config::Config;
+use serde_json::{Value, json};
+use store::encryption::{DataCipher, NodeKey, SystemEntropy};
+use store::tables::{Engine, Tables, TablesOptions, open_tables};
 use tempfile::TempDir;
-use tokio::process::Command;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::OnceCell;
 
-use crate::{TestCa, http, ports};
+pub use self::builder::ClusterBuilder;
+pub use self::virtual_node::VirtualNode;
+use crate::time::TestClock;
+use crate::{ExternalClient, RestClient, TestCa, wait_until};
 
-/// Timeout for a node to become ready; allows for a slow machine that runs other tests too.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Environment variable with the path of this crate's `test_node` binary. If it is set, nodes run
-/// as child processes.
-const NODE_BINARY_ENV: &str = "SYNOD_TEST_NODE";
-/// Environment variable with the number of nodes for tests that work with any number from three.
-const NODE_COUNT_ENV: &str = "SYNOD_TEST_NODES";
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
-
-/// The size and storage engine of a test cluster.
-#[derive(Debug, Clone, Copy)]
-pub struct ClusterOptions {
-    /// Number of nodes.
-    pub nodes: u64,
-    /// Number of shards.
-    pub shards: u32,
-    /// The table engine.
-    pub engine: &'static str,
-}
-
-impl Default for ClusterOptions {
-    fn default() -> Self {
-        Self { nodes: 3, shards: 4, engine: "fjall" }
-    }
-}
-
-impl ClusterOptions {
-    /// Returns the default options, with as many nodes as `SYNOD_TEST_NODES` says if it is set.
-    /// Each shard still has three replicas, so each of six nodes holds half of the shards.
-    ///
-    /// # Panics
-    /// If the variable is not a number of at least 3.
-    #[must_use]
-    pub fn from_env() -> Self {
-        let Ok(text) = std::env::var(NODE_COUNT_ENV) else { return Self::default() };
-        let nodes = text.parse::<u64>().ok().filter(|nodes| *nodes >= 3);
-        let nodes = nodes.unwrap_or_else(|| panic!("{NODE_COUNT_ENV} must be 3 or more: {text}"));
-        Self { nodes, ..Self::default() }
-    }
-}
-
-/// Push settings that allow the test's local servers as targets, with short delays and few
-/// attempts.
-const PUSH_CONFIG: &str = "[push]\nallow_plain = true\nallow_private = true\nca_file = \"../ca.pem\"\n\
-                    grace_ms = 200\nretry_min_ms = 50\nretry_max_ms = 200\nattempts_max = 4\n";
+/// How much of each process's log a failed test prints.
+const LOG_LINES: usize = 15;
 
 struct NodeAddresses {
     client: SocketAddr,
@@ -70,131 +34,89 @@ struct NodeAddresses {
     plain: SocketAddr,
 }
 
-struct RunningNode {
-    stop: CancellationToken,
-    task: JoinHandle<Result<(), String>>,
+enum Backend {
+    Virtual(VirtualNode),
+    Process(TestNode),
 }
 
-/// A cluster of nodes on loopback, each with its own directory. Dropping it stops the nodes.
+impl Backend {
+    fn is_started(&self) -> bool {
+        match self {
+            Self::Virtual(node) => node.is_started(),
+            Self::Process(node) => node.is_started(),
+        }
+    }
+
+    /// Describes why the node has exited although the test did not stop it.
+    fn failure(&mut self) -> Option<String> {
+        match self {
+            Self::Virtual(node) => node.failure(),
+            Self::Process(node) => (node.is_started() && node.has_exited()).then(|| node.log()),
+        }
+    }
+
+    async fn stop(&mut self) {
+        match self {
+            Self::Virtual(node) => node.stop().await,
+            Self::Process(node) => {
+                node.terminate();
+                wait_until("the node stops", async || node.has_exited()).await;
+                assert_eq!(node.exit_code(), Some(0), "{}", node.log());
+                node.kill();
+            }
+        }
+    }
+}
+
+/// Nodes with the ids 1 to n: virtual ones in a [`cluster_test`](crate::cluster_test), and
+/// processes in any other test.
+///
+/// Every method panics if what it asks for fails. Dropping the cluster ends its nodes, and fails
+/// the test if one has exited by itself.
 pub struct Cluster {
-    dir: TempDir,
-    ca: TestCa,
+    nodes: Vec<Backend>,
     addresses: Vec<NodeAddresses>,
-    running: Vec<Option<RunningNode>>,
+    home: Home,
+    ca: TestCa,
+    /// The token of [`Self::operator`].
+    operator: OnceCell<String>,
+    // Last, so that it is removed after the nodes have ended.
+    dir: TempDir,
+}
+
+fn asset_id(uri: &str) -> &str {
+    uri.rsplit_once('/').expect("an asset's URI is a path").1
+}
+
+fn file_names_below(dir: &std::path::Path) -> Vec<String> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(dir).expect("a directory").flatten() {
+        if entry.path().is_dir() {
+            names.extend(file_names_below(&entry.path()));
+        } else {
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    names
+}
+
+fn index(node: u64) -> usize {
+    usize::try_from(node - 1).expect("ids are small")
 }
 
 impl Cluster {
-    /// Starts all nodes and waits until each is ready.
-    ///
-    /// # Panics
-    /// If a node fails to start or is not ready in time.
-    pub async fn start(options: ClusterOptions) -> Self {
-        Self::start_named("test", options, "").await
+    /// Starts five nodes with the shipped settings, and waits until each is ready.
+    pub async fn start() -> Self {
+        Self::builder().start().await
     }
 
-    /// Like [`Cluster::start`], with the arguments of [`Cluster::prepare_named`].
-    pub async fn start_named(name: &str, options: ClusterOptions, extra_config: &str) -> Self {
-        let mut cluster = Self::prepare_named(name, options, extra_config);
-        cluster.start_all().await;
-        cluster
-    }
-
-    /// Starts all nodes, which must be stopped, and waits until each is ready.
-    pub async fn start_all(&mut self) {
-        let nodes = self.node_ids();
-        nodes.clone().for_each(|node| self.start_node(node));
-        for node in nodes {
-            self.wait_ready(node).await;
-        }
-    }
-
-    /// Rewrites the config file of every node.
-    ///
-    /// # Panics
-    /// If a file is missing or not writable.
-    pub fn edit_configs(&self, edit: impl Fn(String) -> String) {
-        for node in self.node_ids() {
-            let file = self.node_dir(node).join("node.toml");
-            let text = std::fs::read_to_string(&file).expect("the config file exists");
-            std::fs::write(file, edit(text)).expect("the directory is writable");
-        }
-    }
-
-    /// Writes the config and certificate files of all nodes without starting them.
-    ///
-    /// # Panics
-    /// If the temporary directory is not writable.
-    #[must_use]
-    pub fn prepare(options: ClusterOptions) -> Self {
-        Self::prepare_named("test", options, "")
-    }
-
-    /// Like [`Cluster::prepare`], but with the given cluster name and with `extra_config` appended
-    /// to each config file.
-    ///
-    /// # Panics
-    /// If the temporary directory is not writable.
-    #[must_use]
-    pub fn prepare_named(name: &str, options: ClusterOptions, extra_config: &str) -> Self {
-        let dir = TempDir::new().expect("a temporary directory can be created");
-        let ca = TestCa::create(name, dir.path());
-        let addresses: Vec<NodeAddresses> = (0..options.nodes)
-            .map(|_| NodeAddresses {
-                client: ports::free(),
-                peer: ports::free(),
-                operations: ports::free(),
-                plain: ports::free(),
-            })
-            .collect();
-        let running = addresses.iter().map(|_| None).collect();
-        let cluster = Self { dir, ca, addresses, running };
-        for node in 1..=options.nodes {
-            let node_dir = cluster.node_dir(node);
-            std::fs::create_dir_all(&node_dir).expect("the directory is writable");
-            cluster.ca.write_node_files(node, &node_dir);
-            let text = cluster.config_text(node, options);
-            let text = text.replace("id = \"test\"", &format!("id = \"{name}\""));
-            let text = format!("{text}{extra_config}");
-            std::fs::write(node_dir.join("node.toml"), text).expect("the directory is writable");
-        }
-        cluster
-    }
-
-    fn config_text(&self, node: u64, options: ClusterOptions) -> String {
-        let addresses = self.node_addresses(node);
-        let mut text = format!(
-            "node = {node}\ndata = \"data\"\n\
-             [listen]\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\nplain = \"{}\"\n\
-             [tls]\nca_file = \"../ca.pem\"\nclient_certificate = \"client.pem\"\nclient_key = \"client.key\"\n\
-             peer_certificate = \"peer.pem\"\npeer_key = \"peer.key\"\n\
-             [storage]\nengine = \"{}\"\nsegment_bytes = 2097152\n\
-             [runtime]\nconnection_threads = 1\nraft_threads = 2\n\
-             [faults]\nenabled = true\n{PUSH_CONFIG}\
-             [cluster]\nid = \"test\"\nopen_registration = true\nshards = {}\nreplication = {}\n",
-            addresses.client,
-            addresses.peer,
-            addresses.operations,
-            addresses.plain,
-            options.engine,
-            options.shards,
-            options.nodes.min(3),
-        );
-        for (id, addresses) in (1u64..).zip(&self.addresses) {
-            let _ = write!(
-                text,
-                "[[cluster.nodes]]\nid = {id}\nclient = \"{}\"\npeer = \"{}\"\noperations = \"{}\"\n",
-                addresses.client, addresses.peer, addresses.operations,
-            );
-        }
-        text
+    /// Begins a cluster with another size or other settings.
+    pub fn builder() -> ClusterBuilder {
+        ClusterBuilder::new()
     }
 
     fn node_addresses(&self, node: u64) -> &NodeAddresses {
-        &self.addresses[usize::try_from(node).expect("small") - 1]
-    }
-
-    fn running_mut(&mut self, node: u64) -> &mut Option<RunningNode> {
-        &mut self.running[usize::try_from(node).expect("small") - 1]
+        &self.addresses[index(node)]
     }
 
     /// Returns the ids of all nodes.
@@ -206,10 +128,27 @@ impl Cluster {
     /// Returns a node's directory. Its data is in the `data` subdirectory.
     #[must_use]
     pub fn node_dir(&self, node: u64) -> PathBuf {
-        self.dir.path().join(format!("n{node}"))
+        self.dir.path().join(format!("site-{node}"))
     }
 
-    /// Returns the address of a node's client listener.
+    /// Returns the path at which a process stores the asset with this URI.
+    #[must_use]
+    pub fn asset_file(&self, node: u64, uri: &str) -> PathBuf {
+        let id = asset_id(uri);
+        self.node_dir(node).join("data/assets").join(&id[..2]).join(id)
+    }
+
+    /// Counts the nodes that have the asset with this URI on their disk.
+    #[must_use]
+    pub fn asset_copies(&self, uri: &str) -> usize {
+        let has_copy = |id: &u64| match &self.nodes[index(*id)] {
+            Backend::Virtual(node) => store::Disk::open(&node.blobs, asset_id(uri)).is_ok(),
+            Backend::Process(_) => self.asset_file(*id, uri).exists(),
+        };
+        self.node_ids().filter(has_copy).count()
+    }
+
+    /// Returns the address of a node's client listener, which only a process has.
     #[must_use]
     pub fn client_address(&self, node: u64) -> SocketAddr {
         self.node_addresses(node).client
@@ -251,208 +190,288 @@ impl Cluster {
         &self.ca
     }
 
-    /// Loads a node's config file, with cheap password hashing enabled.
-    ///
-    /// # Panics
-    /// If the file is invalid.
+    /// Returns the path of a node's config file.
     #[must_use]
-    pub fn config(&self, node: u64) -> node::config::Config {
-        let config = node::config::Config::load(&self.node_dir(node).join("node.toml"))
-            .expect("the generated config is valid");
-        // Full-cost password hashing took an eighth of the tests' total work.
-        node::config::Config { cheap_passwords: true, ..config }
+    pub fn config_file(&self, node: u64) -> PathBuf {
+        self.node_dir(node).join("node.toml")
+    }
+
+    /// Loads a node's config file.
+    #[must_use]
+    pub fn config(&self, node: u64) -> Config {
+        Config::load(&self.config_file(node)).expect("the config is valid")
+    }
+
+    /// Merges TOML into a node's config file, for its next start.
+    pub fn configure(&self, node: u64, toml: &str) {
+        let file = self.config_file(node);
+        let text = std::fs::read_to_string(&file).expect("the config file exists");
+        let mut settings = text.parse().expect("valid TOML");
+        builder::merge(&mut settings, toml.parse().expect("valid TOML"));
+        std::fs::write(file, settings.to_string()).expect("the directory is writable");
+    }
+
+    /// Returns a node's process. Panics in virtual time.
+    #[must_use]
+    pub fn process(&self, node: u64) -> &TestNode {
+        match &self.nodes[index(node)] {
+            Backend::Process(process) => process,
+            Backend::Virtual(_) => panic!("this test needs processes, but runs in virtual time"),
+        }
+    }
+
+    /// Opens the tables of a stopped node that uses the default engine.
+    #[must_use]
+    pub fn open_tables(&self, node: u64) -> Arc<dyn Tables> {
+        let data = match &self.nodes[index(node)] {
+            Backend::Virtual(node) => return Arc::new(node.tables.clone()),
+            Backend::Process(process) => &process.data,
+        };
+        let key = NodeKey::load(&data.join("node.key")).expect("the node key loads");
+        let cipher = DataCipher::open(&data.join("data.keys"), key, Box::new(SystemEntropy));
+        let options = TablesOptions {
+            cipher: Some(Arc::new(cipher.expect("the key ring opens"))),
+            is_packed: proto::keys::is_append_only,
+            ..TablesOptions::default()
+        };
+        open_tables(Engine::Fjall, data.join("tables"), &options).expect("the tables open")
+    }
+
+    /// Returns a node's disks and rows, or `None` if it is a process.
+    #[must_use]
+    pub fn virtual_node(&self, node: u64) -> Option<&VirtualNode> {
+        match &self.nodes[index(node)] {
+            Backend::Virtual(node) => Some(node),
+            Backend::Process(_) => None,
+        }
+    }
+
+    /// Returns the names of the files in a node's asset store, including unfinished uploads.
+    #[must_use]
+    pub fn asset_file_names(&self, node: u64) -> Vec<String> {
+        match self.virtual_node(node) {
+            Some(node) => store::Disk::list(&node.blobs).expect("memory can be read"),
+            None => file_names_below(&self.node_dir(node).join("data/assets")),
+        }
     }
 
     /// Starts a stopped node without waiting for it to be ready.
-    ///
-    /// # Panics
-    /// If the node is already running.
     pub fn start_node(&mut self, node: u64) {
-        let stop = CancellationToken::new();
-        let run: BoxFuture<'static, Result<(), String>> = match std::env::var_os(NODE_BINARY_ENV) {
-            Some(program) => {
-                run_process(program, self.node_dir(node).join("node.toml"), stop.clone()).boxed()
-            }
-            None => {
-                let run = node::run(self.config(node), stop.clone());
-                async move { run.await.map_err(|error| error.to_string()) }.boxed()
-            }
-        };
-        let task = tokio::spawn(async move {
-            let result = run.await;
-            if let Err(error) = &result {
-                eprintln!("node {node} exited with an error: {error}");
-            }
-            result
-        });
-        let previous = self.running_mut(node).replace(RunningNode { stop, task });
-        assert!(previous.is_none(), "node {node} is already running");
+        assert!(!self.is_running(node), "node {node} is already running");
+        let config = self.config(node);
+        match &mut self.nodes[index(node)] {
+            Backend::Virtual(node) => node.start(config),
+            Backend::Process(node) => node.start(&self.home, None),
+        }
     }
 
-    /// Stops a node and waits until it has released its resources.
-    ///
-    /// # Panics
-    /// If the node is not running or exits with an error.
+    /// Runs another process with a node's config file, which must fail. Returns its error output.
+    pub async fn refused_start(&self, node: u64) -> String {
+        let command = self.home.command(&["start", "--config", self.process(node).config_path()]);
+        let output = tokio::process::Command::from(command).kill_on_drop(true).output();
+        let output = crate::with_timeout(output).await.expect("the binary runs");
+        let error = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(!output.status.success(), "{error}");
+        error
+    }
+
+    /// Starts the nodes that are not running, and waits until every node is ready.
+    pub async fn start_all(&mut self) {
+        for node in self.node_ids() {
+            if !self.is_running(node) {
+                self.start_node(node);
+            }
+        }
+        for node in self.node_ids() {
+            self.wait_ready(node).await;
+        }
+    }
+
+    /// Waits until a node is ready, knows a leader for every shard, and has every feature.
+    pub async fn wait_ready(&mut self, node: u64) {
+        wait_until(&format!("node {node} is ready"), async || {
+            self.assert_no_failure();
+            self.probe(node, "/readyz?shards=all").await == Some(200)
+                && self.status(node).await["level"] == FeatureLevel::MAX.0
+        })
+        .await;
+    }
+
+    fn assert_no_failure(&mut self) {
+        for (id, node) in self.node_ids().zip(&mut self.nodes) {
+            if let Some(failure) = node.failure() {
+                panic!("node {id} has exited by itself: {failure}");
+            }
+        }
+    }
+
+    /// Returns whether a node was started, and has been neither stopped nor killed since.
+    #[must_use]
+    pub fn is_running(&self, node: u64) -> bool {
+        self.nodes[index(node)].is_started()
+    }
+
+    /// Stops a node gracefully, as SIGTERM does.
     pub async fn stop_node(&mut self, node: u64) {
-        let running = self.running_mut(node).take().expect("the node is running");
-        running.stop.cancel();
-        running.task.await.expect("the node did not panic").expect("the node stops cleanly");
+        self.nodes[index(node)].stop().await;
     }
 
-    /// Stops all running nodes and waits for them to exit.
-    ///
-    /// # Panics
-    /// If a node exits with an error.
+    /// Stops all running nodes gracefully, at the same time.
     pub async fn stop_all(&mut self) {
-        let running: Vec<RunningNode> = self.running.iter_mut().filter_map(Option::take).collect();
-        for running in &running {
-            running.stop.cancel();
+        let running = self.nodes.iter_mut().filter(|node| node.is_started());
+        futures::future::join_all(running.map(Backend::stop)).await;
+    }
+
+    /// Ends a node at once, as SIGKILL does.
+    pub fn kill(&mut self, node: u64) {
+        self.assert_no_failure();
+        match &mut self.nodes[index(node)] {
+            Backend::Virtual(node) => node.kill(),
+            Backend::Process(node) => node.kill(),
         }
-        for running in running {
-            running.task.await.expect("the node did not panic").expect("the node stops cleanly");
-        }
-    }
-
-    /// Stops all nodes and removes their directories.
-    ///
-    /// # Panics
-    /// If a node exits with an error.
-    pub async fn stop(mut self) {
-        self.stop_all().await;
-    }
-
-    /// Returns the status of `GET path` at a node's operations port, or `None` without a response.
-    pub async fn probe(&self, node: u64, path: &str) -> Option<u16> {
-        Some(http::request(self.operations_address(node), "GET", path, None, "").await?.status)
-    }
-
-    /// Returns a node's metrics in the Prometheus text format.
-    ///
-    /// # Panics
-    /// If the node does not serve them.
-    pub async fn metrics(&self, node: u64) -> String {
-        let response = http::request(self.operations_address(node), "GET", "/metrics", None, "");
-        let response = response.await.expect("the operations port responds");
-        assert_eq!(response.status, 200);
-        String::from_utf8(response.body).expect("text")
-    }
-
-    /// Waits until a node is ready and knows a leader for every shard.
-    ///
-    /// # Panics
-    /// If the node exits or is not ready in time.
-    pub async fn wait_ready(&self, node: u64) {
-        let address = self.operations_address(node);
-        let running = self.running[usize::try_from(node).expect("small") - 1].as_ref();
-        let running = running.expect("the node is running");
-        let ready = async {
-            while self.probe(node, "/readyz?shards=all").await != Some(200) {
-                assert!(!running.task.is_finished(), "node {node} exited before it was ready");
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        if tokio::time::timeout(READY_TIMEOUT, ready).await.is_err() {
-            let (_, reason) = http::json(address, "GET", "/readyz?shards=all", None, None).await;
-            panic!("node {node} is not ready within {READY_TIMEOUT:?}: {reason}");
-        }
-    }
-
-    /// Returns a node's `/status` response, which describes its shards.
-    ///
-    /// # Panics
-    /// If the operations port does not respond.
-    pub async fn status(&self, node: u64) -> serde_json::Value {
-        let (_, body) =
-            http::json(self.operations_address(node), "GET", "/status", None, None).await;
-        body
-    }
-
-    /// Creates an operator through a claim signed with the key of node 1, and returns the
-    /// operator's token. Other nodes may learn of it slightly later.
-    ///
-    /// # Panics
-    /// If node 1 is not running or refuses the request.
-    pub async fn create_operator(&self, name: &str) -> String {
-        let config = self.config(1);
-        let signed = node::identity::sign_claim(&config, &node::SystemClock, &node::SystemEntropy);
-        let (secret, signed) = signed.expect("a node that was started has a key");
-        let open_request = serde_json::to_value(signed).expect("plain values");
-        let address = self.operations_address(1);
-        let (status, response, _) =
-            http::json_until_available(address, "POST", "/claim", None, Some(&open_request)).await;
-        assert_eq!(status, 201, "opening the claim failed: {response}");
-        let token = format!("{name:x>48}");
-        let claim = serde_json::json!({ "secret": secret, "name": name, "token": token });
-        let address = self.plain_address(1);
-        let path = "/v1/cluster/claim";
-        let (status, response, _) =
-            http::json_until_available(address, "POST", path, None, Some(&claim)).await;
-        assert_eq!(status, 201, "redeeming the claim failed: {response}");
-        token
     }
 
     /// Partitions `node` from `others` in both directions; setting it on one side is enough. An
     /// empty list heals the partition.
-    ///
-    /// # Panics
-    /// If the operations port refuses the request.
     pub async fn partition(&self, node: u64, others: &[u64]) {
-        let body = serde_json::json!({ "cut": others });
-        let (status, body) = self.operations_request(node, "POST", "/fault", Some(&body)).await;
-        assert_eq!(status / 100, 2, "fault injection failed: {body}");
+        self.operations_with_token(node, "/fault")
+            .ok("POST /fault", json!({ "cut": others }))
+            .await;
     }
 
-    /// Calls a protected route of a node's operations port with a token made from the node's key.
-    ///
-    /// # Panics
-    /// If the node was never started or does not respond.
-    pub async fn operations_request(
-        &self,
-        node: u64,
-        method: &str,
-        path: &str,
-        body: Option<&serde_json::Value>,
-    ) -> (u16, serde_json::Value) {
-        let token = node::identity::request_token(&self.config(node), &node::SystemClock, path);
-        let token = token.expect("a node that was started has a key");
-        http::json(self.operations_address(node), method, path, Some(&token), body).await
+    /// Returns a client for a node's plain HTTP port, without a credential.
+    #[must_use]
+    pub fn api(&self, node: u64) -> RestClient {
+        RestClient::new(self.plain_address(node))
     }
-}
 
-/// Runs a node as a child process until it exits or `stop` is cancelled.
-async fn run_process(
-    program: OsString,
-    config_file: PathBuf,
-    stop: CancellationToken,
-) -> Result<(), String> {
-    let mut command = Command::new(program);
-    let child = command
-        .arg(config_file)
-        .arg("--cheap-passwords")
-        .stdin(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn();
-    let mut child = child.map_err(|error| error.to_string())?;
-    // The node stops when its standard input is closed.
-    let input = child.stdin.take();
-    let early_exit = stop.run_until_cancelled(child.wait()).await;
-    let result = match early_exit {
-        Some(result) => result,
-        None => {
-            drop(input);
-            child.wait().await
+    /// Returns a client for the open routes of a node's operations port.
+    #[must_use]
+    pub fn operations(&self, node: u64) -> RestClient {
+        RestClient::new(self.operations_address(node))
+    }
+
+    /// Like [`Self::operations`], with a token for the protected route `path` that lasts 10 s.
+    #[must_use]
+    pub fn operations_with_token(&self, node: u64, path: &str) -> RestClient {
+        let token = node::identity::request_token(&self.config(node), &TestClock, path);
+        self.operations(node).with_token(&token.expect("a node that was started has a key"))
+    }
+
+    /// Returns the status of `GET path` at a node's operations port, or `None` without a response.
+    pub async fn probe(&self, node: u64, path: &str) -> Option<u16> {
+        Some(self.operations(node).try_send(&format!("GET {path}"), &[], b"").await?.status)
+    }
+
+    /// Returns a node's `/status`, which describes its shards.
+    pub async fn status(&self, node: u64) -> Value {
+        self.operations(node).get("/status").await
+    }
+
+    /// Returns a node's metrics in the Prometheus text format. A virtual node records no counters
+    /// or histograms, because their recorder is global to a process.
+    pub async fn metrics(&self, node: u64) -> String {
+        self.operations(node).get("/metrics").await.as_str().expect("text").to_owned()
+    }
+
+    /// Registers a user at `node` and logs in.
+    pub async fn create_user(&self, node: u64, name: &str) -> ExternalClient {
+        ExternalClient::register(self.plain_address(node), name).await
+    }
+
+    fn first_running(&self) -> u64 {
+        self.node_ids().find(|node| self.is_running(*node)).expect("a node is running")
+    }
+
+    /// Creates an operator through a claim signed with a node's key, and returns the token.
+    pub async fn create_operator(&self, name: &str) -> String {
+        let node = self.first_running();
+        let signed =
+            node::identity::sign_claim(&self.config(node), &TestClock, &node::SystemEntropy);
+        let (secret, signed) = signed.expect("a node that was started has a key");
+        self.operations(node).ok("POST /claim", json!(signed)).await;
+        let token = format!("{name:x>48}");
+        let claim = json!({ "secret": secret, "name": name, "token": token });
+        self.api(node).ok("POST /v1/cluster/claim", claim).await;
+        token
+    }
+
+    /// Returns a client for the first running node as the operator `tester`, whom the first call
+    /// creates.
+    pub async fn operator(&self) -> RestClient {
+        let token = self.operator.get_or_init(|| self.create_operator("tester")).await;
+        self.api(self.first_running()).with_token(token)
+    }
+
+    /// Changes a cluster setting, and waits until every running node has it.
+    pub async fn change_setting(&self, name: &str, value: Value) {
+        let operator = self.operator().await;
+        operator.ok("PATCH /v1/cluster/settings", json!({ name: value })).await;
+        for node in self.node_ids().filter(|node| self.is_running(*node)) {
+            let operator = operator.via(self.plain_address(node));
+            // A node that lags may not know the operator yet.
+            let is_set = async || {
+                operator.call("GET /v1/cluster/settings", Value::Null).await.1[name] == value
+            };
+            wait_until("the node has the setting", is_set).await;
         }
-    };
-    match result {
-        Ok(status) if status.success() => Ok(()),
-        other => Err(format!("{other:?}")),
+    }
+
+    /// Creates an API key with `scopes`, or with all scopes if there are none. Returns a client
+    /// for the first running node that sends it.
+    pub async fn create_api_key(&self, name: &str, scopes: &[&str]) -> RestClient {
+        let operator = self.operator().await;
+        let request = json!({ "name": name, "scopes": (!scopes.is_empty()).then_some(scopes) });
+        let created = operator.ok("POST /v1/cluster/api-keys", request).await;
+        operator.with_token(created["key"].as_str().expect("a key"))
+    }
+
+    /// Returns all Raft groups, the metadata group first.
+    pub async fn raft_groups(&self) -> Vec<ShardInfo> {
+        let mut list = self.operator().await.get("/v1/cluster/shards").await;
+        serde_json::from_value(list["shards"].take()).expect("a list of shards")
+    }
+
+    /// Returns the entry of `GET /v1/cluster/shards` for the shard that owns `slot`.
+    pub async fn shard_of(&self, slot: u16) -> Value {
+        let list = self.operator().await.get("/v1/cluster/shards").await;
+        let slot = Some(u64::from(slot));
+        let owns = |it: &&Value| (it["slots"][0].as_u64()..it["slots"][1].as_u64()).contains(&slot);
+        let mut shards = list["shards"].as_array().expect("a list").iter();
+        shards.find(owns).expect("every slot has a shard").clone()
+    }
+
+    /// Waits until a running node reports that it leads the shard of `slot`, and returns that node.
+    pub async fn leader_of(&self, slot: u16) -> u64 {
+        let group = self.shard_of(slot).await["group"].take();
+        let leads = |shard: &Value| shard["group"] == group && shard["role"] == "leader";
+        let mut leader = None;
+        wait_until("the shard has a leader", async || {
+            for node in self.node_ids().filter(|node| self.is_running(*node)) {
+                if self.status(node).await["shards"].as_array().expect("a list").iter().any(leads) {
+                    leader = Some(node);
+                }
+            }
+            leader.is_some()
+        })
+        .await;
+        leader.expect("the wait has ended")
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for running in self.running.iter().flatten() {
-            running.stop.cancel();
+        if !std::thread::panicking() {
+            return self.assert_no_failure();
+        }
+        for (id, node) in self.node_ids().zip(&mut self.nodes) {
+            let log = match node {
+                Backend::Process(process) if process.is_started() => process.log(),
+                _ => node.failure().unwrap_or_default(),
+            };
+            for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES)) {
+                eprintln!("node {id}: {line}");
+            }
         }
     }
 }

@@ -1,17 +1,17 @@
-//! HTTP clients that open one connection per request.
+//! HTTP on the wire, with one connection per request.
 //!
 //! HTTPS uses `reqwest`. Plain HTTP is written directly to the socket, because tests send paths
 //! that a URL parser would normalise (`/%2E%2E`), and need the response to an upload that the
 //! server stops reading.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::ClientRequestBuilder;
+
+use crate::net::Stream;
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
@@ -49,20 +49,6 @@ impl HttpResponse {
     }
 }
 
-/// Sends a request over plain HTTP. Returns `None` if there is no response.
-pub async fn request(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    bearer: Option<&str>,
-    body: &str,
-) -> Option<HttpResponse> {
-    let bearer = bearer.map(|token| format!("Bearer {token}"));
-    let mut headers = vec![("Content-Type", "application/json")];
-    headers.extend(bearer.as_deref().map(|value| ("Authorization", value)));
-    request_raw(address, (method, path), &headers, body.as_bytes()).await
-}
-
 /// Sends an HTTPS request, to which `build` adds headers and a body. Returns `None` if there is no
 /// response.
 ///
@@ -70,7 +56,8 @@ pub async fn request(
 /// If the client's settings or the method are invalid.
 pub async fn request_https(
     client: reqwest::ClientBuilder,
-    (method, url): (&str, &str),
+    method: &str,
+    url: &str,
     build: impl FnOnce(reqwest::RequestBuilder) -> reqwest::RequestBuilder,
 ) -> Option<HttpResponse> {
     let client = client.build().expect("valid client settings");
@@ -105,87 +92,63 @@ fn parse_response(mut response: Vec<u8>) -> Option<HttpResponse> {
         Some((name.to_ascii_lowercase(), value.trim().to_owned()))
     };
     let headers = head.split("\r\n").skip(1).filter_map(parse_header).collect();
-    Some(HttpResponse { status, headers, body: response.split_off(end + 4) })
+    let mut response = HttpResponse { status, headers, body: response.split_off(end + 4) };
+    if response.header("transfer-encoding") == Some("chunked") {
+        response.body = join_chunks(&response.body)?;
+    }
+    Some(response)
 }
 
-/// Sends a request with arbitrary headers and body over plain HTTP. Returns `None` if there is no
-/// response.
-///
-/// Reads while it writes, so it gets the response even if the server does not consume the whole
-/// body.
-pub async fn request_raw(
-    address: SocketAddr,
-    (method, path): (&str, &str),
-    headers: &[(&str, &str)],
-    body: &[u8],
-) -> Option<HttpResponse> {
-    let stream = TcpStream::connect(address).await.ok()?;
-    let (mut reader, mut writer) = stream.into_split();
-    let mut head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
+/// Decodes a chunked body (RFC 9112, 7.1). Returns `None` if it is cut off.
+fn join_chunks(mut chunks: &[u8]) -> Option<Vec<u8>> {
+    let mut body = Vec::new();
+    loop {
+        let line_end = chunks.windows(2).position(|two| two == b"\r\n")?;
+        let size = usize::from_str_radix(str::from_utf8(&chunks[..line_end]).ok()?, 16).ok()?;
+        if size == 0 {
+            return Some(body);
+        }
+        let (chunk, rest) = chunks[line_end + 2..].split_at_checked(size)?;
+        body.extend_from_slice(chunk);
+        chunks = rest.strip_prefix(b"\r\n")?;
+    }
+}
+
+/// Formats the head of `request`, a method and a path, with a body of `length` bytes.
+pub(crate) fn request_head(request: &str, headers: &[(&str, &str)], length: usize) -> String {
+    let mut head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     for (name, value) in headers {
         let _ = write!(head, "{name}: {value}\r\n");
     }
-    let _ = write!(head, "Content-Length: {}\r\n\r\n", body.len());
-    let request = [head.as_bytes(), body].concat();
+    let _ = write!(head, "Content-Length: {length}\r\n\r\n");
+    head
+}
+
+/// Reads the head of the next response, which may be `100 Continue`, and returns its status.
+///
+/// # Panics
+/// If there is no response.
+pub async fn read_status(stream: &mut Box<dyn Stream>) -> u16 {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(crate::with_timeout(stream.read_u8()).await.expect("a response").into());
+    }
+    head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status")
+}
+
+/// Sends the `remaining` bytes of a request. Returns `None` if there is no response.
+///
+/// Reads while it writes, so it gets the response even if the server does not consume the whole
+/// body.
+pub async fn finish_request(stream: Box<dyn Stream>, remaining: &[u8]) -> Option<HttpResponse> {
+    let (mut reader, mut writer) = tokio::io::split(stream);
     let mut response = Vec::new();
     let read_response = async {
         // A connection reset after the response has arrived is not an error.
         let _ = reader.read_to_end(&mut response).await;
     };
-    let _ = futures::future::join(writer.write_all(&request), read_response).await;
+    let _ = futures::future::join(writer.write_all(remaining), read_response).await;
     parse_response(response)
-}
-
-/// Sends a request with an optional JSON body, and returns the status and the JSON response (null
-/// if empty).
-///
-/// # Panics
-/// If there is no response or it is not valid JSON.
-pub async fn json(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    bearer: Option<&str>,
-    body: Option<&Value>,
-) -> (u16, Value) {
-    let body = body.map_or_else(String::new, Value::to_string);
-    let response = request(address, method, path, bearer, &body).await.expect("the node responds");
-    (response.status, response.json())
-}
-
-/// How often a request that must succeed is repeated. A busy machine can stall a cluster for seconds.
-pub(crate) const RETRIES_MAX: usize = 50;
-pub(crate) const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
-
-/// Like [`json`], for a request that must succeed: retries after a retryable 503 or 504, which every
-/// node returns while the test machine is stalled.
-///
-/// The third value tells whether the request was retried, in which case an earlier attempt may have
-/// taken effect.
-///
-/// # Panics
-/// As for [`json`].
-pub async fn json_until_available(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    bearer: Option<&str>,
-    body: Option<&Value>,
-) -> (u16, Value, bool) {
-    let (mut status, mut response) = json(address, method, path, bearer, body).await;
-    let mut retries = 0;
-    while is_transient(status, &response) && retries < RETRIES_MAX {
-        tokio::time::sleep(RETRY_PAUSE).await;
-        (status, response) = json(address, method, path, bearer, body).await;
-        retries += 1;
-    }
-    (status, response, retries > 0)
-}
-
-fn is_transient(status: u16, response: &Value) -> bool {
-    // A list or a search that could not read a shard is incomplete.
-    let is_incomplete = !response["unavailable"].is_null();
-    is_incomplete || (matches!(status, 503 | 504) && response["retryable"] == true)
 }
 
 /// Percent-encodes `text` as a path segment or query value: everything except unreserved characters

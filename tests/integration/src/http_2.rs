@@ -28,12 +28,13 @@ impl ExternalClient {
         &self,
         address: SocketAddr,
         ca_pem: &[u8],
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
         body: &[u8],
     ) -> HttpResponse {
         let client = crate::tls::https_client(ca_pem, "h2", None).http2_prior_knowledge();
         let url = format!("https://{address}{path}");
-        let response = request_https(client, (method, &url), |request| {
+        let response = request_https(client, method, &url, |request| {
             let request = request.bearer_auth(&self.token);
             // Streamed, so that the request has no `Content-Length`.
             let chunks = futures::stream::iter([std::io::Result::Ok(body.to_vec())]);

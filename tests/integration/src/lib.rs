@@ -1,24 +1,41 @@
-//! Integration test harness: complete clusters in one process, on real sockets and disks.
+//! The cluster and the clients with which features are tested (`docs/testing.md`).
 //!
-//! [`Cluster`] runs nodes as tasks of the test, each with its own directory, certificates and
-//! ports. Its only faults are clean restarts and network partitions; tests that kill real processes
-//! are in `cli/tests`. [`ExternalClient`] and [`ChatConnection`] are a client written against the
-//! public API only.
+//! A [`Cluster`] has two backends. In a [`cluster_test`], its nodes are tasks on a paused clock,
+//! with disks and a network in memory. In any other test they are processes of the real binary.
+//! [`RestClient`], [`ExternalClient`] and [`ChatConnection`] use only the public API, work with
+//! both backends, and repeat a request only if the test asks for it.
 
+pub mod authorisation;
+pub mod backups;
+mod binary_client;
 mod certificates;
 mod chat_connection;
 mod cluster;
 mod device_config;
+pub mod encrypted_bodies;
+mod external_client;
 pub mod http;
 mod http_2;
-mod shared_cluster;
-mod smoke;
+mod mock_server;
+pub mod net;
+mod placement;
+mod raw_socket;
+mod rest_client;
+mod time;
 pub mod tls;
+pub mod token_issuer;
 
+pub use binary_client::BinaryClient;
 pub use certificates::TestCa;
 pub use chat_connection::{ChatConnection, payload_items, with_timeout};
-pub use cluster::{Cluster, ClusterOptions};
+pub use cluster::{Cluster, ClusterBuilder, VirtualNode};
 pub use device_config::DeviceConfig;
+pub use external_client::{ExternalClient, PASSWORD, expect_problem};
 pub use harness::{SmallDisk, mls_framing, ports};
-pub use shared_cluster::SharedCluster;
-pub use smoke::{ExternalClient, PASSWORD, expect_problem};
+pub use mock_server::{MockReply, MockServer, RecordedRequest};
+pub use placement::name_in;
+pub use raw_socket::RawSocket;
+pub use rest_client::{RestClient, str_field};
+pub use test_macros::cluster_test;
+pub use time::{advance, holds_after, now_ms, run, run_with_seed, wait_until};
+pub use token_issuer::jwt;

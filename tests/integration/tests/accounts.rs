@@ -1,32 +1,23 @@
 //! Tests of accounts, sessions and tokens, and of the error format shared by all endpoints.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use tests::http::percent_encode;
-use tests::{Cluster, ExternalClient, PASSWORD, SharedCluster, expect_problem, http};
+use tests::{Cluster, ExternalClient, PASSWORD, cluster_test, expect_problem};
 
-/// How long a node may still accept a session after it has ended.
-const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
-
-async fn post(cluster: &Cluster, node: u64, path: &str, body: &Value) -> http::HttpResponse {
-    let address = cluster.plain_address(node);
-    let body = body.to_string();
-    http::request(address, "POST", path, None, &body).await.expect("the node responds")
-}
+use crate::sessions::{REVOCATION_TIMEOUT, assert_session_ended};
 
 fn credentials(user: &str, password: &str) -> Value {
     json!({ "userId": user, "password": password, "deviceName": "laptop" })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn valid_user_ids_can_register_and_be_addressed_url_encoded() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let reader = cluster.create_user(1, "alphabet-reader").await;
     let mut chat = reader.open_chat().await;
     let longest = "x".repeat(64);
     let ids = ["q", "aZ09._-=+/", "bm9ib2R5+/8=", "/", "a/b", "...", "+", longest.as_str()];
-    for (node, id) in [1, 2, 3].into_iter().cycle().zip(ids) {
+    for (node, id) in cluster.node_ids().cycle().zip(ids) {
         let recipient = cluster.create_user(node, id).await;
         assert_eq!(recipient.user, id);
         let escaped = percent_encode(id);
@@ -41,12 +32,12 @@ async fn valid_user_ids_can_register_and_be_addressed_url_encoded() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_ids_are_refused_with_the_field_name() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let too_long = "x".repeat(65);
     for id in ["", ".", "..", "a b", "ä", "a%", "a\n", "a@b", too_long.as_str()] {
-        let response = post(&cluster, 1, "/v1/users", &credentials(id, PASSWORD)).await;
+        let response = cluster.api(1).send_json("POST /v1/users", credentials(id, PASSWORD)).await;
         let error = expect_problem(&response);
         assert!([400, 422].contains(&response.status), "{id:?}: {error}");
         assert_eq!(error["field"], "userId", "{id:?}");
@@ -61,16 +52,18 @@ async fn invalid_ids_are_refused_with_the_field_name() {
     assert_eq!((status, &error["field"]), (400, &json!("groupId")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn users_and_groups_share_one_namespace_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let first = cluster.create_user(1, "taken").await;
     let group = json!({ "groupId": "taken-group", "name": "G", "members": [] });
     first.request_ok("POST", "/v1/groups", Some(&group)).await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         for name in ["taken", "taken-group"] {
-            let response =
-                post(&cluster, node, "/v1/users", &credentials(name, "another password")).await;
+            let response = cluster
+                .api(node)
+                .send_json("POST /v1/users", credentials(name, "another password"))
+                .await;
             assert_eq!(
                 (response.status, &expect_problem(&response)["code"]),
                 (409, &json!("name_taken"))
@@ -85,13 +78,13 @@ async fn users_and_groups_share_one_namespace_on_every_node() {
     ExternalClient::log_in(cluster.plain_address(3), "taken", "again").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn only_one_concurrent_registration_of_a_name_succeeds() {
-    let cluster = SharedCluster::acquire().await;
-    let attempts = (0..6u64).map(|n| {
+    let cluster = Cluster::start().await;
+    let attempts = cluster.node_ids().cycle().zip(0..6).map(|(node, n)| {
         let body = credentials("raced", &format!("secret-{n}"));
         let cluster = &cluster;
-        async move { post(cluster, n % 3 + 1, "/v1/users", &body).await.status }
+        async move { cluster.api(node).send_json("POST /v1/users", body).await.status }
     });
     let statuses = futures::future::join_all(attempts).await;
     let created = statuses.iter().filter(|status| **status == 201).count();
@@ -99,16 +92,17 @@ async fn only_one_concurrent_registration_of_a_name_succeeds() {
     assert_eq!((created, taken), (1, 5), "{statuses:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unknown_user_and_wrong_password_get_the_same_response() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     cluster.create_user(1, "guarded").await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let mut responses = Vec::new();
         for (user, password) in
             [("guarded", "wrong"), ("nobody-here", "wrong"), ("no such id", "wrong")]
         {
-            let response = post(&cluster, node, "/v1/sessions", &credentials(user, password)).await;
+            let response =
+                cluster.api(node).send_json("POST /v1/sessions", credentials(user, password)).await;
             assert_eq!(response.status, 401);
             let mut headers = response.headers.clone();
             // The rate limit header depends on the number of attempts from this address, not on the
@@ -123,14 +117,16 @@ async fn unknown_user_and_wrong_password_get_the_same_response() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn new_session_has_all_fields_and_is_valid_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     cluster.create_user(1, "complete").await;
     let mut devices = Vec::new();
-    for node in 1..=3 {
-        let response =
-            post(&cluster, node, "/v1/sessions", &credentials("complete", PASSWORD)).await;
+    for node in cluster.node_ids() {
+        let response = cluster
+            .api(node)
+            .send_json("POST /v1/sessions", credentials("complete", PASSWORD))
+            .await;
         assert_eq!(response.status, 201);
         let session = response.json();
         let device = &session["deviceId"];
@@ -142,7 +138,7 @@ async fn new_session_has_all_fields_and_is_valid_on_every_node() {
         let expires = expires.as_str().expect("a timestamp");
         assert!(expires.ends_with('Z') && expires.contains('T'), "RFC 3339: {expires}");
         let client = ExternalClient::from_session(cluster.plain_address(node), &session);
-        for other in 1..=3 {
+        for other in cluster.node_ids() {
             client
                 .via(cluster.plain_address(other))
                 .request_ok("GET", "/v1/conversations", None)
@@ -151,86 +147,86 @@ async fn new_session_has_all_fields_and_is_valid_on_every_node() {
     }
     devices.sort_unstable();
     devices.dedup();
-    assert_eq!(devices.len(), 3, "each session gets its own device id");
+    assert_eq!(devices.len(), cluster.node_ids().count(), "each session gets its own device id");
     let without_device_name = json!({ "userId": "complete", "password": PASSWORD });
-    assert_eq!(post(&cluster, 1, "/v1/sessions", &without_device_name).await.status, 201);
+    assert_eq!(
+        cluster.api(1).send_json("POST /v1/sessions", without_device_name).await.status,
+        201
+    );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn reusing_a_refresh_token_ends_the_session() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let old = cluster.create_user(1, "fresh").await;
     let mut conn = old.via(cluster.plain_address(3)).open_chat().await;
     let body = json!({ "refreshToken": old.refresh });
-    let response = post(&cluster, 2, "/v1/sessions/refresh", &body).await;
+    let response = cluster.api(2).send_json("POST /v1/sessions/refresh", body).await;
     assert_eq!(response.status / 100, 2, "{}", response.json());
     let new = ExternalClient::from_session(cluster.plain_address(2), &response.json());
     assert_eq!((&new.user, &new.device), (&old.user, &old.device), "the same session");
     assert_ne!(new.refresh, old.refresh, "refresh tokens rotate");
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         new.via(cluster.plain_address(node)).request_ok("GET", "/v1/conversations", None).await;
     }
-    let next =
-        post(&cluster, 3, "/v1/sessions/refresh", &json!({ "refreshToken": new.refresh })).await;
+    let next = cluster
+        .api(3)
+        .send_json("POST /v1/sessions/refresh", json!({ "refreshToken": new.refresh }))
+        .await;
     let next = ExternalClient::from_session(cluster.plain_address(3), &next.json());
 
     for stale in [&old.refresh, &new.refresh] {
-        let response =
-            post(&cluster, 1, "/v1/sessions/refresh", &json!({ "refreshToken": stale })).await;
+        let response = cluster
+            .api(1)
+            .send_json("POST /v1/sessions/refresh", json!({ "refreshToken": stale }))
+            .await;
         assert_eq!(response.status, 401, "{}", expect_problem(&response));
     }
-    let response =
-        post(&cluster, 1, "/v1/sessions/refresh", &json!({ "refreshToken": next.refresh })).await;
+    let response = cluster
+        .api(1)
+        .send_json("POST /v1/sessions/refresh", json!({ "refreshToken": next.refresh }))
+        .await;
     assert_eq!(response.status, 401, "token reuse indicates theft, so the whole session ends");
     let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
     assert_eq!(error["code"], "session_ended", "{error}");
     for garbage in ["", "x", "a.b.c"] {
-        let response =
-            post(&cluster, 1, "/v1/sessions/refresh", &json!({ "refreshToken": garbage })).await;
+        let response = cluster
+            .api(1)
+            .send_json("POST /v1/sessions/refresh", json!({ "refreshToken": garbage }))
+            .await;
         assert_eq!(response.status, 401, "{}", expect_problem(&response));
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn ended_session_is_refused_by_every_node_and_its_connections_close() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let leaving = cluster.create_user(1, "leaving").await;
     let staying = leaving.new_device("second").await;
     let mut conns = Vec::new();
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         conns.push(leaving.via(cluster.plain_address(node)).open_chat().await);
     }
     let mut other_conn = staying.open_chat().await;
     let response = leaving.request("DELETE", "/v1/sessions/current", None).await;
     assert_eq!(response.status, 204, "{:?}", response.body);
-    for conn in &mut conns {
-        let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
+    assert_session_ended(&cluster, &leaving, &mut conns).await;
+    for node in cluster.node_ids() {
+        let via_node = leaving.via(cluster.plain_address(node));
+        let mut chat = via_node.open_chat_unauthenticated("").await;
+        chat.send_raw(&json!({ "token": leaving.token }).to_string()).await;
+        let (error, _) = chat.wait_for_close(REVOCATION_TIMEOUT).await;
         assert_eq!(error["code"], "session_ended", "{error}");
     }
-    let all_refuse = async {
-        for node in 1..=3 {
-            let via_node = leaving.via(cluster.plain_address(node));
-            while via_node.request_json("GET", "/v1/conversations", None).await.0 != 401 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            let mut chat = via_node.open_chat_unauthenticated("").await;
-            chat.send_raw(&json!({ "token": leaving.token }).to_string()).await;
-            let (error, _) = chat.wait_for_close(REVOCATION_TIMEOUT).await;
-            assert_eq!(error["code"], "session_ended", "{error}");
-        }
-    };
-    tokio::time::timeout(REVOCATION_TIMEOUT, all_refuse)
-        .await
-        .expect("every node refuses the session in time");
     let body = json!({ "refreshToken": leaving.refresh });
-    assert_eq!(post(&cluster, 2, "/v1/sessions/refresh", &body).await.status, 401);
+    assert_eq!(cluster.api(2).send_json("POST /v1/sessions/refresh", body).await.status, 401);
     other_conn.send_text_ok("leaving", "m1", "the other device goes on").await;
     staying.request_ok("GET", "/v1/conversations", None).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn protected_routes_require_a_bearer_token() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let calls = [
         ("DELETE", "/v1/sessions/current"),
         ("GET", "/messages/anybody"),
@@ -243,10 +239,8 @@ async fn protected_routes_require_a_bearer_token() {
         ("DELETE", "/v1/groups/any/members/body"),
     ];
     for (method, path) in calls {
-        for bearer in [None, Some("not.a.token")] {
-            let response =
-                http::request(cluster.plain_address(2), method, path, bearer, "{}").await;
-            let response = response.expect("the node responds");
+        for api in [cluster.api(2), cluster.api(2).with_token("not.a.token")] {
+            let response = api.send_json(&format!("{method} {path}"), json!({})).await;
             let error = expect_problem(&response);
             assert_eq!(
                 (response.status, &error["code"]),
@@ -258,9 +252,9 @@ async fn protected_routes_require_a_bearer_token() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn wrong_field_types_are_refused_and_unknown_fields_ignored() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let client = cluster.create_user(1, "typist").await;
     let cases = [
         ("/v1/users", json!({ "userId": 5, "password": "p" }), "userId"),
@@ -290,12 +284,12 @@ async fn wrong_field_types_are_refused_and_unknown_fields_ignored() {
     }
     let extra_fields =
         json!({ "userId": "typist-3", "password": PASSWORD, "colour": "red", "age": 7 });
-    assert_eq!(post(&cluster, 1, "/v1/users", &extra_fields).await.status, 201);
+    assert_eq!(cluster.api(1).send_json("POST /v1/users", extra_fields).await.status, 201);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn bad_requests_paths_and_methods_return_problem_details() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let client = cluster.create_user(3, "clumsy").await;
     let huge = format!("{{\"userId\":\"{}\"}}", "x".repeat(460 << 10));
     let cases = [
@@ -318,9 +312,8 @@ async fn bad_requests_paths_and_methods_return_problem_details() {
         ("GET", "/chat?encoding=morse", "", 400, "invalid_request"),
     ];
     for (method, path, body, status, code) in cases {
-        let address = cluster.plain_address(3);
-        let response = http::request(address, method, path, Some(&client.token), body).await;
-        let response = response.expect("the node responds");
+        let headers = [("Content-Type", "application/json")];
+        let response = client.request_raw(method, path, &headers, body.as_bytes()).await;
         let error = expect_problem(&response);
         assert_eq!(
             (response.status, &error["code"]),

@@ -1,8 +1,8 @@
 //! Tests obtaining a public certificate from a real ACME server, `pebble`, which Linux
 //! distributions package.
 //!
-//! Run it with `cargo test --workspace --features tests/acme --test acme`. Plain `cargo
-//! test` skips it, so that it needs only Rust.
+//! Build `synod` with `cargo build --workspace`, then run `cargo test --workspace --test acme`.
+//! Plain `cargo test` skips it, so that it needs only Rust.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustls::pki_types::ServerName;
 use serde_json::json;
-use tests::{Cluster, ClusterOptions, http, ports::free, tls};
+use tests::{Cluster, http, ports::free, tls};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 use tokio_rustls::client::TlsStream;
@@ -37,7 +37,8 @@ impl Drop for AcmeServer {
 /// `roots`, and validates challenges at the port of `challenge_address`.
 fn start_acme_server(
     dir: &Path,
-    [directory, roots]: [SocketAddr; 2],
+    directory: SocketAddr,
+    roots: SocketAddr,
     challenge_address: SocketAddr,
 ) -> AcmeServer {
     let (ca, issued) = CertificateAuthority::create("directory").expect("generated");
@@ -91,10 +92,10 @@ async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
          contact = \"operator@example.org\"\nca_file = \"../directory.pem\"\n",
         directory.port()
     );
-    let mut cluster = Cluster::prepare_named("test", ClusterOptions::default(), &extra_config);
+    let mut cluster = Cluster::builder().nodes(3).config(&extra_config).prepare();
     let dir = cluster.node_dir(1).parent().expect("the cluster directory").to_owned();
     // The CA validates the challenge at node 3, whichever node placed the order.
-    let _server = start_acme_server(&dir, [directory, roots], cluster.client_address(3));
+    let _server = start_acme_server(&dir, directory, roots, cluster.client_address(3));
     for node in 1..=3 {
         cluster.start_node(node);
     }
@@ -102,7 +103,7 @@ async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
     let root = wait_for("the ACME server serves its root certificate", async || {
         let client = tls::https_client(&directory_ca, "http/1.1", None).resolve(HOST_NAME, roots);
         let url = format!("https://{HOST_NAME}:{}/roots/0", roots.port());
-        let response = http::request_https(client, ("GET", &url), |request| request).await?;
+        let response = http::request_https(client, "GET", &url, |request| request).await?;
         (response.status == 200).then_some(response.body)
     })
     .await;
@@ -115,5 +116,4 @@ async fn one_node_orders_the_acme_certificate_and_every_node_serves_it() {
     assert!(
         metrics.contains("synod_certificate_expires_timestamp_seconds{certificate=\"public\"}")
     );
-    cluster.stop().await;
 }

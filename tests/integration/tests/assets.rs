@@ -1,19 +1,22 @@
 //! Tests of assets: uploads are stored on a quorum, served by any node, and readable only by
 //! authorised users.
 
-use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tests::http::HttpResponse;
+use tests::net::{self, Stream};
 use tests::{
-    ChatConnection, Cluster, ClusterOptions, ExternalClient, SharedCluster, expect_problem,
+    ChatConnection, Cluster, ExternalClient, cluster_test, expect_problem, holds_after,
     with_timeout,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+
+use crate::sessions::REVOCATION_TIMEOUT;
+use crate::status::UPDATE_DELAY;
 
 /// Returns `length` bytes that start with the PNG signature.
 fn fake_png(length: usize) -> Vec<u8> {
@@ -50,30 +53,20 @@ fn refusal(status: u16, code: &str) -> (u16, String) {
 
 /// Sets the storage quota through node 1, and waits until every node has it.
 async fn set_quota(cluster: &Cluster, bytes: u64) {
-    let operator = cluster.create_operator("ops").await;
-    let body = json!({ "storage_quota_bytes": bytes });
-    let call = async |node, method, body| {
-        let address = cluster.plain_address(node);
-        let path = "/v1/cluster/settings";
-        tests::http::json(address, method, path, Some(&operator), body).await.1
-    };
-    call(1, "PATCH", Some(&body)).await;
-    for node in 1..=3 {
-        with_timeout(async {
-            while call(node, "GET", None).await["storage_quota_bytes"] != bytes {}
+    let operator = cluster.operator().await;
+    operator.ok("PATCH /v1/cluster/settings", json!({ "storage_quota_bytes": bytes })).await;
+    for node in cluster.node_ids() {
+        let operator = operator.via(cluster.plain_address(node));
+        holds_after(UPDATE_DELAY, "the node has the quota", async || {
+            operator.get("/v1/cluster/settings").await["storage_quota_bytes"] == bytes
         })
         .await;
     }
 }
 
-/// Starts a cluster with `extra_config` appended to each node's config file.
-async fn start_with_config(extra_config: &str) -> Cluster {
-    Cluster::start_named("test", ClusterOptions::default(), extra_config).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn every_node_serves_full_and_range_requests() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "up-anna").await;
     let content = fake_png(300_000);
     let response = anna.try_upload("image/png", &content).await;
@@ -88,7 +81,7 @@ async fn every_node_serves_full_and_range_requests() {
     assert_eq!(created["sha256"], sha256(&content));
 
     let etag = format!("\"{}\"", sha256(&content));
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let anna = anna.via(cluster.plain_address(node));
         for path in [format!("/asset/{id}"), format!("/v1.0/asset/{id}")] {
             let full = get(&anna, &path, &[]).await;
@@ -139,9 +132,9 @@ async fn every_node_serves_full_and_range_requests() {
     assert_eq!(status_and_code(&malformed), refusal(404, "not_found"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn empty_assets_work_and_unsafe_types_are_served_as_attachments() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(2, "small-anna").await;
     for (media_type, content) in [
         ("application/octet-stream", &b""[..]),
@@ -169,9 +162,9 @@ async fn empty_assets_work_and_unsafe_types_are_served_as_attachments() {
     assert_eq!(response.header("content-type"), Some("application/octet-stream"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn only_the_uploader_and_recipients_can_read_an_asset() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "acc-anna").await;
     let ben = cluster.create_user(2, "acc-ben").await;
     let cara = cluster.create_user(3, "acc-cara").await;
@@ -201,7 +194,7 @@ async fn only_the_uploader_and_recipients_can_read_an_asset() {
     let got = ben_chat.next_messages(1).await;
     assert_eq!(got[0]["attachmentURI"], json!([uri, "https://example.com/cat.png"]));
     assert_eq!((status(&ben).await, status(&cara).await), (200, 403));
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         assert_eq!(status(&ben.via(cluster.plain_address(node))).await, 200, "node {node}");
     }
     // Now ben can forward it, even as an absolute URL. The origin is stripped, because the
@@ -215,9 +208,9 @@ async fn only_the_uploader_and_recipients_can_read_an_asset() {
     assert_eq!(again["sequence"], ack["sequence"], "a retry is deduplicated");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn member_can_read_an_asset_only_through_a_visible_message() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "rmv-anna").await;
     let ben = cluster.create_user(2, "rmv-ben").await;
     let cara = cluster.create_user(3, "rmv-cara").await;
@@ -229,7 +222,7 @@ async fn member_can_read_an_asset_only_through_a_visible_message() {
     item["attachmentURI"] = json!(uri);
     anna_chat.send_ok(item).await;
     let assert_status = async |client: &ExternalClient, expected: u16| {
-        for node in 1..=3 {
+        for node in cluster.node_ids() {
             let response = get(&client.via(cluster.plain_address(node)), &uri, &[]).await;
             assert_eq!(response.status, expected, "{} at node {node}", client.user);
         }
@@ -253,9 +246,9 @@ async fn member_can_read_an_asset_only_through_a_visible_message() {
     assert_status(&cara, 403).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn messages_queued_behind_an_attachment_keep_their_order() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "beh-anna").await;
     let ben = cluster.create_user(2, "beh-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -286,29 +279,23 @@ async fn messages_queued_behind_an_attachment_keep_their_order() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn upload_succeeds_with_a_quorum_and_fails_without_one() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "quo-anna").await;
+    // The server chooses the shard of an upload, so every node must be a replica of every shard.
+    let mut cluster = Cluster::builder().nodes(3).start().await;
+    let anna = cluster.create_user(1, "quo-anna").await;
     let content = fake_png(5_000_000);
     for _ in 0..4 {
         let uri = anna.upload("image/png", &content).await;
-        let copies = (1..=3).filter(|node| blob_path(&cluster, *node, &uri).exists()).count();
+        let copies = cluster.asset_copies(&uri);
         assert!(copies >= 2, "acknowledged with only {copies} of three copies on disk");
     }
     cluster.stop_node(3).await;
     let content = fake_png(700_000);
-    // Retry until the stopped node's leaders have been replaced.
-    let uri = with_timeout(async {
-        loop {
-            let response = anna.try_upload("image/png", &content).await;
-            if response.status == 201 {
-                break response.json()["uri"].as_str().expect("a URI").to_owned();
-            }
-            assert_eq!(expect_problem(&response)["retryable"], json!(true));
-        }
-    });
-    let uri = uri.await;
+    let headers = [("Content-Type", "image/png")];
+    let response = anna.rest().retrying().send("POST /asset", &headers, &content).await;
+    assert_eq!(response.status, 201, "{}", response.json());
+    let uri = response.json()["uri"].as_str().expect("a URI").to_owned();
     cluster.start_node(3);
     cluster.wait_ready(3).await;
     // Node 3 missed the upload but still serves the asset.
@@ -321,16 +308,8 @@ async fn upload_succeeds_with_a_quorum_and_fails_without_one() {
     cluster.stop_node(1).await;
     for node in [2, 3] {
         let anna = anna.via(cluster.plain_address(node));
-        let read = with_timeout(async {
-            loop {
-                let response = get(&anna, &uri, &[]).await;
-                if response.status == 200 {
-                    break response.body;
-                }
-                assert_eq!(expect_problem(&response)["retryable"], json!(true));
-            }
-        });
-        assert!(read.await == content, "node {node}");
+        let response = anna.rest().retrying().send(&format!("GET {uri}"), &[], b"").await;
+        assert!(response.body == content, "node {node}: status {}", response.status);
     }
     // Without a quorum, a node refuses uploads.
     cluster.stop_node(3).await;
@@ -338,15 +317,14 @@ async fn upload_succeeds_with_a_quorum_and_fails_without_one() {
     let response = alone.try_upload("image/png", &content).await;
     let problem = expect_problem(&response);
     assert_eq!(problem["retryable"], json!(true), "{problem}");
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn oversized_over_quota_and_mistyped_uploads_are_refused() {
-    let cluster = start_with_config("[assets]\nbytes_max = 200000\n").await;
+    let cluster = Cluster::builder().config("[assets]\nbytes_max = 200000\n").start().await;
     set_quota(&cluster, 500_000).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "lim-anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(2), "lim-ben").await;
+    let anna = cluster.create_user(1, "lim-anna").await;
+    let ben = cluster.create_user(2, "lim-ben").await;
     let response = anna.try_upload("image/png", &fake_png(200_001)).await;
     assert_eq!(status_and_code(&response), refusal(413, "too_large"));
     assert_eq!(expect_problem(&response)["expected"], json!(200_000));
@@ -361,12 +339,11 @@ async fn oversized_over_quota_and_mistyped_uploads_are_refused() {
     anna.upload("image/png", &fake_png(100_000)).await;
     ben.upload("image/png", &fake_png(100_000)).await;
     assert_eq!(get(&anna, &second, &[]).await.status, 200);
-    cluster.stop().await;
 }
 
 /// Starts an upload and waits for `100 Continue`, but never sends the body.
-async fn start_stalled_upload(client: &ExternalClient, node: SocketAddr) -> TcpStream {
-    let mut stream = TcpStream::connect(node).await.expect("the node listens");
+async fn start_stalled_upload(client: &ExternalClient) -> Box<dyn Stream> {
+    let mut stream = net::connect(client.rest().address).await.expect("the node listens");
     let head = format!(
         "POST /asset HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\n\
          Content-Type: application/zip\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n",
@@ -379,106 +356,35 @@ async fn start_stalled_upload(client: &ExternalClient, node: SocketAddr) -> TcpS
     stream
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn concurrent_upload_limit_applies_per_account() {
-    let cluster =
-        Cluster::start(ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() }).await;
-    let node = cluster.plain_address(1);
-    let anna = ExternalClient::register(node, "way-anna").await;
-    let ben = ExternalClient::register(node, "way-ben").await;
-    let stalled = join_all((0..16).map(|_| start_stalled_upload(&anna, node))).await;
+    let cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "way-anna").await;
+    let ben = cluster.create_user(1, "way-ben").await;
+    let stalled = join_all((0..16).map(|_| start_stalled_upload(&anna))).await;
     ben.upload("application/zip", b"mine").await;
     let over_limit = anna.try_upload("application/zip", b"mine").await;
     assert_eq!(status_and_code(&over_limit), refusal(429, "rate_limited"));
     assert!(expect_problem(&over_limit)["retry_after_ms"].is_u64());
     drop(stalled);
-    with_timeout(async {
-        while anna.try_upload("application/zip", b"mine").await.status != 201 {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    })
-    .await;
-    cluster.stop().await;
-}
-
-/// Returns the path of an asset's blob on a node.
-fn blob_path(cluster: &Cluster, node: u64, uri: &str) -> std::path::PathBuf {
-    let id = uri.rsplit('/').next().expect("an id");
-    cluster.node_dir(node).join("data/assets").join(&id[..2]).join(id)
-}
-
-async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    let poll = async {
-        while !condition() {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
-    let waited = tokio::time::timeout(std::time::Duration::from_secs(60), poll).await;
-    assert!(waited.is_ok(), "{description}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn missing_or_corrupt_copy_is_repaired_from_peers() {
-    let mut cluster = start_with_config("[assets]\nsweep_seconds = 1\n").await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "rep-anna").await;
-    let content = fake_png(400_000);
-    let uri = anna.upload("image/png", &content).await;
-    let file = blob_path(&cluster, 3, &uri);
-    wait_until("every replica gets a copy", || file.exists()).await;
-    let encrypted = std::fs::read(&file).expect("a file");
-    assert!(
-        !encrypted.windows(100).any(|part| part == &content[1000..1100]),
-        "the blob is encrypted at rest"
-    );
-
-    // Flip one bit: reads still return the right bytes, and the copy is repaired.
-    cluster.stop_node(3).await;
-    let mut corrupted = encrypted.clone();
-    corrupted[100_000] ^= 1;
-    std::fs::write(&file, &corrupted).expect("writable");
-    cluster.start_node(3);
-    cluster.wait_ready(3).await;
-    let via_node_3 = anna.via(cluster.plain_address(3));
-    assert!(get(&via_node_3, &uri, &[]).await.body == content);
-    wait_until("the corrupt copy is replaced", || {
-        std::fs::read(&file).is_ok_and(|now| now != corrupted)
-    })
-    .await;
-
-    // Delete the whole directory: the node fetches the blob again.
-    cluster.stop_node(3).await;
-    std::fs::remove_dir_all(cluster.node_dir(3).join("data/assets")).expect("removed");
-    cluster.start_node(3);
-    cluster.wait_ready(3).await;
-    wait_until("the lost copy is fetched", || file.exists()).await;
-    // Remove the other copies to prove that the repaired one is complete.
-    for other in [1, 2] {
-        std::fs::remove_file(blob_path(&cluster, other, &uri)).expect("the blob exists");
-    }
-    let alone = get(&via_node_3, &uri, &[]).await;
-    assert_eq!(alone.status, 200);
-    assert!(alone.body == content);
-    cluster.stop().await;
-}
-
-/// Retries an upload until the quota allows it. Polls slowly, because each attempt sends the whole
-/// file.
-async fn upload_when_quota_allows(client: &ExternalClient, content: &[u8]) {
-    with_timeout(async {
-        while client.try_upload("image/png", content).await.status != 201 {
-            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-        }
+    holds_after(UPDATE_DELAY, "the abandoned uploads no longer count", async || {
+        anna.try_upload("application/zip", b"mine").await.status == 201
     })
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unreferenced_assets_are_deleted_and_release_their_quota() {
-    let cluster = start_with_config("[assets]\nsweep_seconds = 1\nunsent_seconds = 3\n").await;
+    // Covers `unsent_seconds` for the grant and again for the asset, each followed by a sweep.
+    const COLLECTION_DELAY: Duration = Duration::from_secs(8);
+    let cluster = Cluster::builder()
+        .config("[assets]\nsweep_seconds = 1\nunsent_seconds = 3\n")
+        .start()
+        .await;
     // Room for two files and a few messages.
     set_quota(&cluster, 210_000).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "gc-anna").await;
-    ExternalClient::register(cluster.plain_address(1), "gc-ben").await;
+    let anna = cluster.create_user(1, "gc-anna").await;
+    cluster.create_user(1, "gc-ben").await;
     let mut chat = anna.open_chat().await;
     let sent = anna.upload("image/png", &fake_png(100_000)).await;
     let item = with_attachments(&chat, "gc-ben", "1", &[&sent]);
@@ -486,11 +392,9 @@ async fn unreferenced_assets_are_deleted_and_release_their_quota() {
     let unsent = anna.upload("image/png", &fake_png(100_000)).await;
     let full = anna.try_upload("image/png", &fake_png(100_000)).await;
     assert_eq!(status_and_code(&full), refusal(422, "quota_exceeded"));
-    let files: Vec<_> = (1..=3).map(|node| blob_path(&cluster, node, &unsent)).collect();
-    with_timeout(async {
-        while get(&anna, &unsent, &[]).await.status != 404 {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
+    assert!(cluster.asset_copies(&unsent) >= 2);
+    holds_after(COLLECTION_DELAY, "every node deletes the unsent asset", async || {
+        get(&anna, &unsent, &[]).await.status == 404 && cluster.asset_copies(&unsent) == 0
     })
     .await;
     let item = with_attachments(&chat, "gc-ben", "2", &[&unsent]);
@@ -499,16 +403,23 @@ async fn unreferenced_assets_are_deleted_and_release_their_quota() {
         "asset_not_accessible",
         "the unsent asset has already been deleted"
     );
-    wait_until("every node deletes the blob", || files.iter().all(|file| !file.exists())).await;
-    upload_when_quota_allows(&anna, &fake_png(100_000)).await;
+    holds_after(UPDATE_DELAY, "its quota is released", async || {
+        anna.try_upload("image/png", &fake_png(100_000)).await.status == 201
+    })
+    .await;
     assert_eq!(get(&anna, &sent, &[]).await.status, 200, "a message references the asset");
 
     // Deleting that message deletes the asset, and only then is the whole quota free.
-    let files: Vec<_> = (1..=3).map(|node| blob_path(&cluster, node, &sent)).collect();
     let message = ack["canonicalId"].as_str().expect("a canonical id");
     anna.request_ok("DELETE", &format!("/v1/messages/{message}"), None).await;
-    wait_until("every node deletes the blob", || files.iter().all(|file| !file.exists())).await;
-    upload_when_quota_allows(&anna, &fake_png(200_000)).await;
+    holds_after(COLLECTION_DELAY, "every node deletes the blob", async || {
+        cluster.asset_copies(&sent) == 0
+    })
+    .await;
+    holds_after(UPDATE_DELAY, "the whole quota is free", async || {
+        anna.try_upload("image/png", &fake_png(200_000)).await.status == 201
+    })
+    .await;
     let item = with_attachments(&chat, "gc-ben", "3", &[&sent]);
     assert_eq!(
         chat.send_err(item).await["code"],
@@ -521,12 +432,11 @@ async fn unreferenced_assets_are_deleted_and_release_their_quota() {
         ack["sequence"],
         "a retry of the original message is still deduplicated"
     );
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn multipart_form_upload_stores_the_first_file() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "form-anna").await;
     let content = fake_png(150_000);
     let mut form = b"--XyZ\r\nContent-Disposition: form-data; name=\"note\"\r\n\r\nhello\r\n--XyZ\r\n\
@@ -575,9 +485,9 @@ fn asset_uri(upload: &str) -> String {
     format!("/v1.0/asset/{}", upload.split_once('-').expect("node and id").1)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resumable_upload_continues_on_any_node_and_becomes_an_asset() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "tus-anna").await;
     let ben = cluster.create_user(2, "tus-ben").await;
     let options = anna.request_raw("OPTIONS", "/v1/uploads", &[], b"").await;
@@ -616,9 +526,9 @@ async fn resumable_upload_continues_on_any_node_and_becomes_an_asset() {
     assert_eq!(upload_offset(&ben, &upload).await.0, 404, "other users cannot see the upload");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resumable_upload_refuses_other_users_and_invalid_requests() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(2, "own-tus-anna").await;
     let ben = cluster.create_user(2, "own-tus-ben").await;
     let upload = create_upload(&anna, 1000, &fake_png(100)).await;
@@ -665,38 +575,31 @@ async fn resumable_upload_refuses_other_users_and_invalid_requests() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resumable_upload_survives_a_restart_of_its_node() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(2), "tus-rest").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(2, "tus-rest").await;
     let content = fake_png(400_000);
     let upload = create_upload(&anna, content.len(), &content[..150_000]).await;
     cluster.stop_node(2).await;
     let elsewhere = anna.via(cluster.plain_address(1));
-    with_timeout(async {
-        // While the upload's node is down, the error is retryable instead of "not found".
-        loop {
-            let response = patch(&elsewhere, &upload, 150_000, &content[150_000..]).await;
-            let problem = expect_problem(&response);
-            assert_eq!(problem["retryable"], json!(true), "{problem}");
-            if problem["code"] == "unavailable" {
-                return;
-            }
-        }
+    // While the upload's node is down, the error is retryable instead of "not found".
+    holds_after(UPDATE_DELAY, "the upload is unavailable", async || {
+        let response = patch(&elsewhere, &upload, 150_000, &content[150_000..]).await;
+        let problem = expect_problem(&response);
+        assert_eq!(problem["retryable"], json!(true), "{problem}");
+        problem["code"] == "unavailable"
     })
     .await;
     cluster.start_node(2);
     cluster.wait_ready(2).await;
-    with_timeout(async {
-        while upload_offset(&elsewhere, &upload).await != (200, Some("150000".to_owned())) {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
+    holds_after(UPDATE_DELAY, "the upload is available again", async || {
+        upload_offset(&elsewhere, &upload).await == (200, Some("150000".to_owned()))
     })
     .await;
     let response = patch(&elsewhere, &upload, 150_000, &content[150_000..]).await;
     assert_eq!(response.status, 204, "{}", response.json());
     assert!(get(&elsewhere, &asset_uri(&upload), &[]).await.body == content);
-    cluster.stop().await;
 }
 
 /// Returns an `Upload-Checksum` header value for `bytes`.
@@ -708,9 +611,9 @@ fn checksum(name: &str, bytes: &[u8]) -> String {
     format!("{name} {}", STANDARD.encode(ring::digest::digest(algorithm, bytes)))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn chunk_with_a_checksum_is_stored_atomically() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "sum-anna").await;
     let options = anna.request_raw("OPTIONS", "/v1/uploads", &[], b"").await;
     assert_eq!(options.header("tus-checksum-algorithm"), Some("sha1,sha256"));
@@ -755,13 +658,13 @@ async fn chunk_with_a_checksum_is_stored_atomically() {
     assert_eq!(status_and_code(&response), refusal(413, "too_large"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn upload_reports_its_expiry_until_it_is_complete() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "till-anna").await;
     let upload = create_upload(&anna, 1000, &fake_png(1000)[..10]).await;
     let mut expiries = Vec::new();
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = anna.via(cluster.plain_address(node));
         let response = via_node.request_raw("HEAD", &upload, &[TUS], b"").await;
         expiries
@@ -779,9 +682,9 @@ async fn upload_reports_its_expiry_until_it_is_complete() {
     assert_eq!((head.status, head.header("upload-expires")), (200, None));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn link_serves_ranges_without_a_header_until_its_session_ends() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "link-anna").await;
     let create_link = async |media_type: &str, content: &[u8]| {
         let uri = anna.upload(media_type, content).await;
@@ -790,9 +693,7 @@ async fn link_serves_ranges_without_a_header_until_its_session_ends() {
         link["url"].as_str().expect("a path").to_owned()
     };
     let fetch = async |node: u64, method: &str, url: &str, headers: &[(&str, &str)]| {
-        let address = cluster.plain_address(node);
-        let response = tests::http::request_raw(address, (method, url), headers, b"").await;
-        response.expect("the node responds")
+        cluster.api(node).send(&format!("{method} {url}"), headers, b"").await
     };
     let mut video = b"\0\0\0\x18ftypmp42".to_vec();
     video.extend((0..=250_u8).cycle().take(200_000));
@@ -815,11 +716,8 @@ async fn link_serves_ranges_without_a_header_until_its_session_ends() {
     assert_eq!(page.header("content-security-policy"), Some("default-src 'none'; sandbox"));
 
     anna.request_ok("DELETE", "/v1/sessions/current", None).await;
-    // A node may serve a session for a few seconds after it has ended.
-    with_timeout(async {
-        while fetch(1, "GET", &url, &[]).await.status == 200 {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
+    holds_after(REVOCATION_TIMEOUT, "the link is refused", async || {
+        fetch(1, "GET", &url, &[]).await.status != 200
     })
     .await;
     assert_eq!(fetch(1, "GET", &url, &[]).await.json()["code"], "session_ended");

@@ -1,16 +1,12 @@
 //! Tests of changes (edits, deletions, reactions, group names and roles) and their delivery,
-//! through the public API of a three-node cluster. Also covers replies, mentions, hidden read
-//! receipts, typing indicators and paging around a message.
+//! through the public API. Also covers replies, mentions, hidden read receipts, typing indicators
+//! and paging around a message.
 
 use chat::limits::{EDITS_MAX, REACTIONS_MAX};
 use futures::future::join_all;
 use serde_json::{Value, json};
-use tests::{
-    ChatConnection, Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items,
-    with_timeout,
-};
+use tests::{ChatConnection, Cluster, ExternalClient, cluster_test, payload_items, with_timeout};
 
-use crate::encryption::first_conversation;
 use crate::groups::send_to_group;
 
 /// Low enough that no request is queued for long.
@@ -52,9 +48,9 @@ fn change_numbers(changes: &[Value]) -> Vec<u64> {
     changes.iter().map(|change| change["change"].as_u64().expect("a number")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn edit_keeps_the_seq_and_every_node_serves_the_new_text() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "edit-anna").await;
     let ben = cluster.create_user(2, "edit-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -88,7 +84,7 @@ async fn edit_keeps_the_seq_and_every_node_serves_the_new_text() {
         let patched = via_node.request_ok("PATCH", &message_path(&first), Some(&body)).await;
         assert_eq!(patched["change"], json!(2), "a retry is deduplicated on every node: {patched}");
     }
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let page = ben.via(cluster.plain_address(node)).history("edit-anna").await;
         let texts: Vec<&Value> = page.iter().map(|message| &message["messageText"]).collect();
         assert_eq!(texts, [&json!("hello!"), &json!("second")]);
@@ -100,9 +96,9 @@ async fn edit_keeps_the_seq_and_every_node_serves_the_new_text() {
     assert_eq!(message["trail"][0]["messageText"], "hello");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn deleted_text_is_erased_from_every_response_including_the_trail() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "del-anna").await;
     let ben = cluster.create_user(2, "del-ben").await;
     let cara = cluster.create_user(3, "del-cara").await;
@@ -127,7 +123,7 @@ async fn deleted_text_is_erased_from_every_response_including_the_trail() {
     let event = cara_chat.wait_for_change(|item| item["kind"] == "deleted").await;
     assert_eq!((&event["by"], &event["sequence"]), (&json!("del-anna"), &json!(1)));
 
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = cara.via(cluster.plain_address(node));
         let message = via_node.request_ok("GET", &message_path(&secret), None).await;
         assert_eq!((&message["deleted"], &message["messageText"]), (&json!(true), &json!("")));
@@ -161,9 +157,9 @@ async fn deleted_text_is_erased_from_every_response_including_the_trail() {
     assert!(undeleted["sequence"] == json!(2));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn each_user_who_can_see_a_message_has_at_most_one_reaction() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "rea-anna").await;
     let ben = cluster.create_user(2, "rea-ben").await;
     let cara = cluster.create_user(3, "rea-cara").await;
@@ -215,9 +211,9 @@ async fn each_user_who_can_see_a_message_has_at_most_one_reaction() {
     assert_eq!((status, &problem["code"]), (404, &json!("no_such_message")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn device_receives_unconfirmed_changes_after_their_messages() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "dev-anna").await;
     let ben = cluster.create_user(2, "dev-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -242,26 +238,12 @@ async fn device_receives_unconfirmed_changes_after_their_messages() {
     assert_eq!(anna_chat.request_change(react_op(&first, "c3", "+1")).await["change"], json!(3));
     // On reconnect, the device first gets the missed message with its current text, then the
     // changes.
-    let mut reconnected = with_timeout(async {
-        loop {
-            let mut reconnected = ben.via(cluster.plain_address(3)).resume_chat("").await;
-            let frame = reconnected.next_frame().await;
-            let message =
-                payload_items(&frame).into_iter().find(|item| item["sequence"] == json!(3));
-            // This node may not have applied the confirmation of change 1 yet.
-            let missed = reconnected.changes_until(3).await;
-            if change_numbers(&missed) == [2, 3] {
-                let message = message.expect("the missed message");
-                assert_eq!(
-                    (&message["messageText"], &message["edited"]),
-                    (&json!("two!"), &json!(true))
-                );
-                return reconnected;
-            }
-            reconnected.close().await;
-        }
-    })
-    .await;
+    let mut reconnected = ben.via(cluster.plain_address(3)).resume_chat("").await;
+    let frame = reconnected.next_frame().await;
+    let message = payload_items(&frame).into_iter().find(|item| item["sequence"] == json!(3));
+    let message = message.expect("the missed message");
+    assert_eq!((&message["messageText"], &message["edited"]), (&json!("two!"), &json!(true)));
+    assert_eq!(change_numbers(&reconnected.changes_until(3).await), [2, 3]);
     assert_eq!(
         anna_chat.request_change(message_op(&first, "c4", "delete")).await["change"],
         json!(4)
@@ -283,9 +265,9 @@ async fn device_receives_unconfirmed_changes_after_their_messages() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn membership_role_and_name_changes_are_delivered_in_order() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "grp-anna").await;
     let ben = cluster.create_user(2, "grp-ben").await;
     let cara = cluster.create_user(3, "grp-cara").await;
@@ -348,9 +330,9 @@ async fn membership_role_and_name_changes_are_delivered_in_order() {
     assert_eq!(change_numbers(&cara_chat.changes_until(6).await), [3, 4, 5, 6]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn client_without_change_support_gets_known_frames_and_no_replay() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "old-anna").await;
     let ben = cluster.create_user(2, "old-ben").await;
     create_group(&anna, "old-group", &["old-ben"], "all").await;
@@ -391,9 +373,9 @@ async fn client_without_change_support_gets_known_frames_and_no_replay() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn replies_are_validated_and_mentions_are_limited_to_members() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "ref-anna").await;
     let ben = cluster.create_user(2, "ref-ben").await;
     cluster.create_user(3, "ref-cara").await;
@@ -441,9 +423,9 @@ async fn replies_are_validated_and_mentions_are_limited_to_members() {
     assert_eq!((&refusal["code"], &refusal["expected"]), (&json!("too_many_mentions"), &json!(64)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn edits_per_message_are_limited() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "oft-anna").await;
     cluster.create_user(2, "oft-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -464,9 +446,9 @@ async fn edits_per_message_are_limited() {
     assert_eq!(actual, (422, &json!("too_many_edits"), &json!(EDITS_MAX)), "{problem}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn reactions_per_message_are_limited_until_one_is_removed() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "face-anna").await;
     let names: Vec<String> = (1..=REACTIONS_MAX).map(|n| format!("face-{n}")).collect();
     let mut others = Vec::new();
@@ -489,9 +471,9 @@ async fn reactions_per_message_are_limited_until_one_is_removed() {
     anna.request_ok("PUT", &reaction_path, Some(&body)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "hid-anna").await;
     let ben = cluster.create_user(2, "hid-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -503,7 +485,7 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
         json!({ "hideRead": false, "hidePresence": false })
     );
     assert_eq!(ben.request_ok("PUT", settings, Some(&on)).await, on);
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = ben.via(cluster.plain_address(node));
         assert_eq!(
             via_node.request_ok("GET", settings, None).await,
@@ -526,7 +508,8 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     .await;
     let status = anna_chat.wait_for_item(|item| item["delivered"] == json!(true)).await;
     assert_eq!(status["read"], json!(false), "{status}");
-    let entry = first_conversation(&ben).await;
+    let list = ben.request_ok("GET", "/v1/conversations", None).await;
+    let entry = &list["conversations"][0];
     assert_eq!(
         (&entry["unread"], &entry["read"]),
         (&json!(0), &json!(1)),
@@ -537,7 +520,7 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
 
     let off = json!({ "hideRead": false, "hidePresence": false });
     ben.request_ok("PUT", settings, Some(&off)).await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = ben.via(cluster.plain_address(node));
         assert_eq!(via_node.request_ok("GET", settings, None).await, off);
     }
@@ -547,9 +530,9 @@ async fn hidden_read_receipt_appears_as_delivered_to_the_sender() {
     anna_chat.wait_for_item(|item| item["messageId"] == "m2" && item["read"] == json!(true)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn typing_indicators_reach_members_on_any_node_and_expire() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "typ-anna").await;
     let ben = cluster.create_user(2, "typ-ben").await;
     let cara = cluster.create_user(3, "typ-cara").await;
@@ -580,9 +563,9 @@ async fn typing_indicators_reach_members_on_any_node_and_expire() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn page_around_a_message_includes_earlier_and_later_messages() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "aro-anna").await;
     cluster.create_user(2, "aro-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -611,11 +594,11 @@ async fn page_around_a_message_includes_earlier_and_later_messages() {
     assert_eq!((status, &problem["field"]), (400, &json!("around_id")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn changes_survive_a_rolling_restart() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "out-anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(2), "out-ben").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "out-anna").await;
+    let ben = cluster.create_user(2, "out-ben").await;
     let mut anna_chat = anna.open_chat().await;
     let message = anna_chat.send_text_ok("out-ben", "m1", "helo").await;
     assert_eq!(
@@ -623,7 +606,7 @@ async fn changes_survive_a_rolling_restart() {
         json!(1)
     );
     drop(anna_chat);
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         cluster.stop_node(node).await;
         cluster.start_node(node);
         cluster.wait_ready(node).await;
@@ -641,5 +624,4 @@ async fn changes_survive_a_rolling_restart() {
     let frame = ben_chat.next_frame().await;
     assert_eq!(payload_items(&frame)[0]["deleted"], json!(true), "{frame}");
     assert_eq!(change_numbers(&ben_chat.changes_until(2).await), [1, 2]);
-    cluster.stop().await;
 }

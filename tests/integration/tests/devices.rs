@@ -4,7 +4,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tests::{ChatConnection, ExternalClient, SharedCluster, payload_items, with_timeout};
+use tests::{
+    ChatConnection, Cluster, ExternalClient, cluster_test, holds_after, payload_items, with_timeout,
+};
+
+use crate::sessions::REVOCATION_TIMEOUT;
+use crate::status::assert_becomes;
 
 fn texts_and_seqs(messages: &[Value]) -> Vec<(String, u64)> {
     let text_and_seq = |message: &Value| {
@@ -40,20 +45,9 @@ async fn send_numbered(chat: &mut ChatConnection, to: &str, prefix: &str, from: 
     assert!(acked.iter().map(|(n, id)| (*n, id.clone())).eq(expected), "{acked:?}");
 }
 
-/// Polls until the cluster reports `message` as delivered.
-async fn wait_until_delivered(client: &ExternalClient, message: &Value) {
-    let path = format!("/v1/messages/{}", message["canonicalId"].as_str().expect("a canonical id"));
-    with_timeout(async {
-        while client.request_ok("GET", &path, None).await["delivered"] != json!(true) {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn undelivered_messages_come_before_live_ones_exactly_once() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "cu-ben").await;
     let anna = cluster.create_user(2, "cu-anna").await;
     let cara = cluster.create_user(3, "cu-cara").await;
@@ -105,8 +99,8 @@ async fn undelivered_messages_come_before_live_ones_exactly_once() {
         .clone();
     chat.confirm(&tenth, "delivered").await;
     chat.confirm(&last, "read").await;
-    wait_until_delivered(&anna, &tenth).await;
-    wait_until_delivered(&cara, &last).await;
+    assert_becomes(&anna, &tenth, "delivered").await;
+    assert_becomes(&cara, &last, "delivered").await;
     chat.close().await;
     let mut chat = ben.open_chat().await;
     assert_eq!(
@@ -116,9 +110,9 @@ async fn undelivered_messages_come_before_live_ones_exactly_once() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn connection_opened_mid_stream_has_no_gaps_or_duplicates() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "mid-ben").await;
     let anna = cluster.create_user(2, "mid-anna").await;
     let mut chat = anna.open_chat().await;
@@ -128,7 +122,7 @@ async fn connection_opened_mid_stream_has_no_gaps_or_duplicates() {
         }
     };
     let receiving = async {
-        for (node, count) in [1, 2, 3].into_iter().cycle().zip([5, 20, 40, 60, 80, 100, 200]) {
+        for (node, count) in cluster.node_ids().cycle().zip([5, 20, 40, 60, 80, 100, 200]) {
             let mut conn = ben.via(cluster.plain_address(node)).open_chat().await;
             let mut next = 1;
             while next <= count {
@@ -146,9 +140,9 @@ async fn connection_opened_mid_stream_has_no_gaps_or_duplicates() {
     tokio::join!(sending, receiving);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn a_new_device_starts_at_the_end_and_pages_back() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "new-ben").await;
     let anna = cluster.create_user(2, "new-anna").await;
     let mut anna_chat = anna.open_chat().await;
@@ -174,9 +168,9 @@ async fn a_new_device_starts_at_the_end_and_pages_back() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn login_without_other_sessions_receives_all_undelivered_messages() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "anew-ben").await;
     let anna = cluster.create_user(2, "anew-anna").await;
     let mut anna_chat = anna.open_chat().await;
@@ -184,7 +178,7 @@ async fn login_without_other_sessions_receives_all_undelivered_messages() {
     send_numbered(&mut anna_chat, "anew-ben", "a", 1, 5).await;
     let received = chat.next_messages(5).await;
     chat.confirm(&received[2], "delivered").await;
-    wait_until_delivered(&anna, &received[2]).await;
+    assert_becomes(&anna, &received[2], "delivered").await;
     ben.request_ok("DELETE", "/v1/sessions/current", None).await;
     send_numbered(&mut anna_chat, "anew-ben", "a", 6, 7).await;
     let new_session = ben.new_device("again").await.via(cluster.plain_address(3));
@@ -192,7 +186,7 @@ async fn login_without_other_sessions_receives_all_undelivered_messages() {
     let received = chat.next_messages(4).await;
     assert_eq!(texts_and_seqs(&received), numbered("a", 4, 7));
     chat.confirm(&received[3], "delivered").await;
-    wait_until_delivered(&anna, &received[3]).await;
+    assert_becomes(&anna, &received[3], "delivered").await;
 
     // The same holds for a user who has registered but never logged in.
     let account = json!({ "userId": "anew-cara", "password": tests::PASSWORD });
@@ -203,12 +197,12 @@ async fn login_without_other_sessions_receives_all_undelivered_messages() {
     let received = chat.next_messages(1).await;
     assert_eq!(texts_and_seqs(&received), numbered("c", 1, 1));
     chat.confirm(&received[0], "delivered").await;
-    wait_until_delivered(&anna, &stored).await;
+    assert_becomes(&anna, &stored, "delivered").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn new_conversation_is_delivered_from_its_first_message() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "late-ben").await;
     let second = ben.new_device("second").await;
     let mut live = second.via(cluster.plain_address(2)).open_chat().await;
@@ -228,9 +222,9 @@ async fn new_conversation_is_delivered_from_its_first_message() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn a_senders_other_devices_receive_like_any_recipient() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "dup-anna").await;
     cluster.create_user(2, "dup-ben").await;
     let second = anna.new_device("second").await.via(cluster.plain_address(2));
@@ -255,9 +249,9 @@ async fn a_senders_other_devices_receive_like_any_recipient() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn read_cursor_is_shared_by_all_devices_of_a_user() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "agr-anna").await;
     let laptop = cluster.create_user(2, "agr-ben").await;
     let phone = laptop.new_device("phone").await.via(cluster.plain_address(3));
@@ -278,7 +272,7 @@ async fn read_cursor_is_shared_by_all_devices_of_a_user() {
     .await;
     let expected = json!({ "conversationId": second["conversationId"], "sequence": 2 });
     assert_eq!((&update["read"], &update["payload"]), (&expected, &json!([])));
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         for device in [&laptop, &phone] {
             let device = device.via(cluster.plain_address(node));
             let list = device.request_ok("GET", "/v1/conversations", None).await;
@@ -289,9 +283,9 @@ async fn read_cursor_is_shared_by_all_devices_of_a_user() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn connections_of_one_device_all_receive_and_share_one_cursor() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "par-ben").await;
     let anna = cluster.create_user(2, "par-anna").await;
     let mut anna_chat = anna.open_chat().await;
@@ -313,7 +307,7 @@ async fn connections_of_one_device_all_receive_and_share_one_cursor() {
         last = received[9].clone();
     }
     conns[2].confirm(&last, "delivered").await;
-    wait_until_delivered(&anna, &last).await;
+    assert_becomes(&anna, &last, "delivered").await;
     // The device's other connections receive what one of them sends, and no earlier message is
     // repeated.
     conns[0].send_text_ok("par-anna", "a-11", "a 11").await;
@@ -333,16 +327,16 @@ async fn connections_of_one_device_all_receive_and_share_one_cursor() {
     assert!(first_seq > Some(10), "the cursor belongs to the device, not the connection: {first}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn login_at_the_device_limit_evicts_the_least_recently_seen_session() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let first = cluster.create_user(1, "hoarder").await;
     let mut conn = first.open_chat().await;
     let mut idle_sessions = Vec::new();
     for n in 1..chat::limits::DEVICES_MAX {
         idle_sessions.push(first.new_device(&format!("run {n}")).await);
     }
-    // Log in once more at every node, concurrently.
+    // Log in once more at each of three nodes, concurrently.
     let logins =
         (1..=3).map(|n| ExternalClient::log_in(cluster.plain_address(n), "hoarder", "more"));
     futures::future::join_all(logins).await;
@@ -356,10 +350,8 @@ async fn login_at_the_device_limit_evicts_the_least_recently_seen_session() {
         [&remaining[..], &["more"; 3]].concat(),
         "the least recently seen sessions ended"
     );
-    with_timeout(async {
-        while idle_sessions[0].request_json("GET", "/v1/conversations", None).await.0 != 401 {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+    holds_after(REVOCATION_TIMEOUT, "the evicted session is refused", async || {
+        idle_sessions[0].request_json("GET", "/v1/conversations", None).await.0 == 401
     })
     .await;
     conn.send_text_ok("hoarder", "m1", "still here").await;

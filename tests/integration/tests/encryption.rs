@@ -3,177 +3,38 @@
 //!
 //! The payloads are arbitrary bytes in MLS framing. The cryptography is tested in the clients.
 
-use std::net::SocketAddr;
-
 use bytes::Bytes;
-use chat::{ConversationId, Epoch, GroupId, Handshake, MlsContent, UserId};
+use chat::{ConversationId, GroupId, Handshake, UserId};
 use futures::future::join_all;
-use futures::{SinkExt as _, StreamExt as _};
-use prost::Message as _;
-use proto::frames::{
-    self, ClientFrame, MessageBody, Sealed, ServerFrame, client_frame, sealed, send, sent,
-    server_frame,
-};
+use proto::frames::{self, MessageBody, client_frame, send, server_frame};
 use serde_json::{Value, json};
-use tests::{ExternalClient, SharedCluster, mls_framing, payload_items, with_timeout};
-use tokio::net::TcpStream;
-use tokio_tungstenite::tungstenite;
-use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
-use transport::{ClientTls, FramedConnection};
+use tests::encrypted_bodies::{ciphertext_body, handshake_body, key_change_body};
+use tests::{BinaryClient, Cluster, ExternalClient, cluster_test, mls_framing, payload_items};
 
-use crate::process_cluster::ProcessCluster;
-
-/// A WebSocket client for the binary protocol, which encrypting clients use.
-pub(crate) struct BinaryClient {
-    socket: WebSocketStream<MaybeTlsStream<TcpStream>>,
-    delivered: Vec<frames::Message>,
-}
-
-impl BinaryClient {
-    /// Opens an authenticated connection to a node's plain HTTP address.
-    pub(crate) async fn connect(node: SocketAddr, client: &ExternalClient) -> Self {
-        let url = format!("ws://{node}/chat?encoding=binary");
-        let request = tests::http::websocket_request(&url, Some(&client.token));
-        let (socket, _) =
-            tokio_tungstenite::connect_async(request).await.expect("the connection opens");
-        Self { socket, delivered: Vec::new() }
-    }
-
-    /// Sends a message and returns its seq or the refusal. Retries after retryable errors.
-    pub(crate) async fn send(
-        &mut self,
-        to: send::To,
-        id: &str,
-        body: MessageBody,
-    ) -> Result<u64, frames::Problem> {
-        let to = Some(to);
-        let message_id = id.to_owned();
-        let body = Some(body);
-        let send = frames::Send { tag: 1, to, order: 0, predecessor: None, message_id, body };
-        let frame = ClientFrame { frame: Some(client_frame::Frame::Send(send)) };
-        loop {
-            let bytes = tungstenite::Message::binary(frame.encode_to_vec());
-            self.socket.send(bytes).await.expect("the connection is open");
-            match with_timeout(self.next_send_result()).await {
-                sent::Result::Stored(stored) => return Ok(stored.seq),
-                sent::Result::Problem(problem) if problem.retryable => {}
-                sent::Result::Problem(problem) => return Err(problem),
-            }
-        }
-    }
-
-    async fn next_send_result(&mut self) -> sent::Result {
-        loop {
-            if let Some(server_frame::Frame::Sent(sent)) = self.next_frame().await {
-                return sent.result.expect("a result");
-            }
-        }
-    }
-
-    /// Returns the next frame, or `None` if it is a ping or a delivery. Delivered messages are
-    /// buffered.
-    async fn next_frame(&mut self) -> Option<server_frame::Frame> {
-        let message = self.socket.next().await.expect("the connection is open").expect("a frame");
-        let tungstenite::Message::Binary(bytes) = message else { return None };
-        let frame = ServerFrame::decode(bytes).expect("a valid server frame").frame;
-        match frame.expect("the frame is not empty") {
-            server_frame::Frame::Deliver(deliver) => {
-                self.delivered.extend(deliver.messages);
-                None
-            }
-            other => Some(other),
-        }
-    }
-
-    /// Waits for the first frame from which `select` returns a value.
-    async fn wait_for<T>(&mut self, select: impl Fn(server_frame::Frame) -> Option<T>) -> T {
-        let wait = async {
-            loop {
-                if let Some(value) = self.next_frame().await.and_then(&select) {
-                    return value;
-                }
-            }
-        };
-        with_timeout(wait).await
-    }
-
-    /// Confirms reading up to `seq`, except for the `unreadable` ranges. Returns the refusal, if any.
-    async fn mark_read(
-        &mut self,
-        id: ConversationId,
-        seq: u64,
-        unreadable: Vec<frames::SeqRange>,
-    ) -> Option<frames::Problem> {
-        let conversation = Bytes::copy_from_slice(id.as_bytes());
-        let confirm = frames::Confirm { tag: 1, conversation, seq, read: true, unreadable };
-        let frame = ClientFrame { frame: Some(client_frame::Frame::Confirm(confirm)) };
-        loop {
-            let bytes = tungstenite::Message::binary(frame.encode_to_vec());
-            self.socket.send(bytes).await.expect("the connection is open");
-            let response = self.wait_for(|frame| match frame {
-                server_frame::Frame::Confirmed(it) if it.tag == 1 => Some(it.problem),
-                _ => None,
-            });
-            match response.await {
-                Some(problem) if problem.retryable => {}
-                refusal => return refusal,
-            }
-        }
-    }
-
-    /// Waits until all other members have read up to `seq`, and returns the exceptions.
-    async fn unreadable_up_to(&mut self, seq: u64) -> Vec<frames::SeqRange> {
-        let status = self.wait_for(|frame| match frame {
-            server_frame::Frame::Status(status) if status.read == seq => Some(status.unreadable),
-            _ => None,
-        });
-        status.await
-    }
-
-    /// Waits until the message with this seq is delivered.
-    async fn wait_for_message(&mut self, seq: u64) -> frames::Message {
-        let wait = async {
-            loop {
-                if let Some(message) = self.delivered.iter().find(|message| message.seq == seq) {
-                    return message.clone();
-                }
-                self.next_frame().await;
-            }
-        };
-        with_timeout(wait).await
-    }
-}
-
-fn encrypted_body(epoch: u64, content: sealed::Content) -> MessageBody {
-    MessageBody {
-        sealed: Some(Sealed { epoch, content: Some(content), silent: false }),
-        ..MessageBody::default()
-    }
-}
-
-/// Builds an encrypted message for `epoch`, with `bytes` as its ciphertext.
-pub(crate) fn ciphertext_body(epoch: u64, bytes: &str) -> MessageBody {
-    encrypted_body(epoch, sealed::Content::Message(Bytes::copy_from_slice(bytes.as_bytes())))
-}
-
-/// Builds a handshake that ends `epoch`, from a sender that knows the membership up to change
-/// number `change`.
-pub(crate) fn key_change_body(
+/// Confirms reading up to `seq`, except for the `unreadable` ranges. Returns the refusal, if any.
+async fn mark_read(
+    conn: &mut BinaryClient,
     id: ConversationId,
-    epoch: u64,
-    change: u64,
-    label: &str,
-) -> MessageBody {
-    handshake_body(epoch, mls_framing::handshake(id, epoch, change, label.as_bytes()))
+    seq: u64,
+    unreadable: Vec<frames::SeqRange>,
+) -> Option<frames::Problem> {
+    let conversation = Bytes::copy_from_slice(id.as_bytes());
+    let confirm = frames::Confirm { tag: 1, conversation, seq, read: true, unreadable };
+    conn.write(client_frame::Frame::Confirm(confirm)).await;
+    let response = conn.wait_for(|frame| match frame {
+        server_frame::Frame::Confirmed(it) if it.tag == 1 => Some(it.problem),
+        _ => None,
+    });
+    response.await
 }
 
-fn handshake_body(epoch: u64, handshake: Handshake) -> MessageBody {
-    let sealed = chat::EncryptedPayload {
-        epoch: Epoch(epoch),
-        content: MlsContent::Handshake(handshake),
-        silent: false,
-    };
-    MessageBody { sealed: Some(sealed.into()), ..MessageBody::default() }
+/// Waits until all other members have read up to `seq`, and returns the exceptions.
+async fn unreadable_up_to(conn: &mut BinaryClient, seq: u64) -> Vec<frames::SeqRange> {
+    let status = conn.wait_for(|frame| match frame {
+        server_frame::Frame::Status(status) if status.read == seq => Some(status.unreadable),
+        _ => None,
+    });
+    status.await
 }
 
 fn direct_id(one: &str, other: &str) -> ConversationId {
@@ -210,7 +71,7 @@ async fn create_group(owner: &ExternalClient, name: &str, members: &[&str]) -> S
 }
 
 /// Returns the first entry of the user's conversation list.
-pub(crate) async fn first_conversation(client: &ExternalClient) -> Value {
+async fn first_conversation(client: &ExternalClient) -> Value {
     let list = client.request_ok("GET", "/v1/conversations", None).await;
     assert!(list["conversations"][0].is_object(), "{list}");
     list["conversations"][0].clone()
@@ -227,9 +88,9 @@ fn handshake_epochs(history: &[Value]) -> Vec<u64> {
     handshakes.map(|message| message["sealed"]["epoch"].as_u64().expect("a number")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn one_of_two_concurrent_first_handshakes_wins_and_the_loser_joins() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "mls-anna").await;
     let ben = cluster.create_user(2, "mls-ben").await;
     let cid = direct_id("mls-anna", "mls-ben");
@@ -253,7 +114,7 @@ async fn one_of_two_concurrent_first_handshakes_wins_and_the_loser_joins() {
     let handshake = &entry["lastMessage"]["sealed"]["handshake"];
     assert_eq!(handshake["groupInfo"], "", "the conversation list omits the group info: {entry}");
     for client in [&anna, &ben] {
-        for node in 1..=3 {
+        for node in cluster.node_ids() {
             let state =
                 encryption_state(&client.via(cluster.plain_address(node)), conversation).await;
             assert_eq!((&state["epoch"], &state["sequence"]), (&json!(1), &json!(1)), "{state}");
@@ -276,9 +137,9 @@ async fn one_of_two_concurrent_first_handshakes_wins_and_the_loser_joins() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unreadable_messages_are_never_reported_as_read_and_silent_ones_are_not_unread() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "unr-anna").await;
     let ben = cluster.create_user(2, "unr-ben").await;
     let conversation = create_group(&anna, "unr", &["unr-ben"]).await;
@@ -310,19 +171,19 @@ async fn unreadable_messages_are_never_reported_as_read_and_silent_ones_are_not_
     assert_eq!(first_conversation(&ben).await["unread"], 3);
 
     let range = |first, last| frames::SeqRange { first, last };
-    let refusal = ben_conn.mark_read(cid, 3, vec![range(3, 2)]).await.expect("it is refused");
+    let refusal = mark_read(&mut ben_conn, cid, 3, vec![range(3, 2)]).await.expect("it is refused");
     assert_eq!(refusal.code, "invalid_request");
-    assert_eq!(ben_conn.mark_read(cid, 3, vec![range(2, 2)]).await, None);
-    assert_eq!(anna_conn.unreadable_up_to(3).await, [range(2, 2)]);
+    assert_eq!(mark_read(&mut ben_conn, cid, 3, vec![range(2, 2)]).await, None);
+    assert_eq!(unreadable_up_to(&mut anna_conn, 3).await, [range(2, 2)]);
     let path = format!("/v1/conversations/{conversation}/read");
     let read = |first: u64| json!({ "sequence": 5, "unreadable": [{ "first": first, "last": 5 }] });
     let (status, problem) = ben.request_err("PUT", &path, Some(&read(0))).await;
     assert_eq!((status, &problem["code"]), (400, &json!("invalid_request")));
     // Message 3 was read before, so it stays read.
     ben.request_ok("PUT", &path, Some(&read(3))).await;
-    assert_eq!(anna_conn.unreadable_up_to(5).await, [range(2, 2), range(4, 5)]);
+    assert_eq!(unreadable_up_to(&mut anna_conn, 5).await, [range(2, 2), range(4, 5)]);
     let mut reconnected = BinaryClient::connect(cluster.plain_address(3), &anna).await;
-    assert_eq!(reconnected.unreadable_up_to(5).await, [range(2, 2), range(4, 5)]);
+    assert_eq!(unreadable_up_to(&mut reconnected, 5).await, [range(2, 2), range(4, 5)]);
 
     assert_eq!(first_conversation(&ben).await["unread"], 0);
     let entry = first_conversation(&anna).await;
@@ -336,9 +197,9 @@ async fn unreadable_messages_are_never_reported_as_read_and_silent_ones_are_not_
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn a_connected_member_learns_of_a_new_group_before_its_first_message() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "ngr-anna").await;
     let ben = cluster.create_user(2, "ngr-ben").await;
     let mut ben_conn = BinaryClient::connect(cluster.plain_address(2), &ben).await;
@@ -360,9 +221,9 @@ async fn a_connected_member_learns_of_a_new_group_before_its_first_message() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn a_malformed_handshake_is_refused_and_does_not_advance_the_epoch() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "mal-anna").await;
     cluster.create_user(2, "mal-ben").await;
     let cid = direct_id("mal-anna", "mal-ben");
@@ -414,10 +275,10 @@ async fn a_malformed_handshake_is_refused_and_does_not_advance_the_epoch() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn exactly_one_concurrent_handshake_wins_each_epoch() {
     const ROUNDS: u64 = 8;
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let names = ["race-anna", "race-ben", "race-cara"];
     let mut users = Vec::new();
     for (node, name) in (1..).zip(names) {
@@ -460,9 +321,9 @@ async fn exactly_one_concurrent_handshake_wins_each_epoch() {
     assert_eq!(encryption_state(&phone, &conversation).await["epoch"], json!(ROUNDS + 1));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn messages_are_refused_after_a_removal_until_the_keys_change() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "put-anna").await;
     let ben = cluster.create_user(2, "put-ben").await;
     let cara = cluster.create_user(3, "put-cara").await;
@@ -505,9 +366,9 @@ async fn messages_are_refused_after_a_removal_until_the_keys_change() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn json_protocol_refuses_encrypted_messages_and_stores_nothing() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "jsn-anna").await;
     let _ben = cluster.create_user(2, "jsn-ben").await;
     let mut json_chat = anna.open_chat().await;
@@ -519,9 +380,9 @@ async fn json_protocol_refuses_encrypted_messages_and_stores_nothing() {
     assert_eq!(anna.history("jsn-ben").await, Vec::<Value>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn encrypted_conversation_refuses_plaintext_and_is_not_searched() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "pln-anna").await;
     let ben = cluster.create_user(2, "pln-ben").await;
     let cid = direct_id("pln-anna", "pln-ben");
@@ -583,47 +444,23 @@ async fn encrypted_conversation_refuses_plaintext_and_is_not_searched() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn largest_handshake_is_delivered_live_in_history_and_for_joining() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "big-anna").await;
     let ben = cluster.create_user(2, "big-ben").await;
     let cid = direct_id("big-anna", "big-ben");
     let mut ben_conn = ben.open_chat().await;
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
-    let mut conn =
-        transport::dial::quic(&tls, cluster.client_address(1)).await.expect("the connection opens");
-    let hello = frames::Hello { token: anna.token.clone(), version: 1, ..Default::default() };
+    let mut conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
     let padded = |padding: usize| Handshake {
         welcome: Vec::new(),
         ..mls_framing::handshake(cid, 0, 0, &vec![7; padding])
     };
     let overhead = padded(1 << 16).group_info.len() - (1 << 16);
-    let send_of_size = |bytes: usize| frames::Send {
-        tag: bytes as u64,
-        to: Some(to_user("big-ben")),
-        message_id: bytes.to_string(),
-        body: Some(handshake_body(0, padded(bytes - overhead))),
-        ..frames::Send::default()
-    };
     let max_bytes = chat::limits::HANDSHAKE_BYTES_MAX;
-    let send_frame = async |conn: &mut FramedConnection, frame| {
-        let frame = ClientFrame { frame: Some(frame) }.encode_to_vec();
-        conn.writer.send(&mut [frame.into()].into()).await.expect("the connection is open");
-    };
-    send_frame(&mut conn, client_frame::Frame::Hello(hello)).await;
-    let mut sent = async |bytes: usize| loop {
-        send_frame(&mut conn, client_frame::Frame::Send(send_of_size(bytes))).await;
-        loop {
-            let frame = with_timeout(conn.reader.next()).await.expect("the connection is open");
-            let frame = ServerFrame::decode(frame.expect("a frame")).expect("a valid server frame");
-            let Some(server_frame::Frame::Sent(sent)) = frame.frame else { continue };
-            match sent.result.expect("a result") {
-                sent::Result::Stored(stored) => return Ok(stored.seq),
-                sent::Result::Problem(problem) if problem.retryable => break,
-                sent::Result::Problem(problem) => return Err(problem),
-            }
-        }
+    let mut sent = async |bytes: usize| {
+        let body = handshake_body(0, padded(bytes - overhead));
+        conn.send(to_user("big-ben"), &bytes.to_string(), body).await
     };
     assert_eq!(
         refusal_code(sent(max_bytes + 1).await),
@@ -647,9 +484,9 @@ async fn largest_handshake_is_delivered_live_in_history_and_for_joining() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn key_package_is_available_until_its_session_ends() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "pkg-anna").await;
     let ben = cluster.create_user(2, "pkg-ben").await;
     let phone = ben.new_device("phone").await;
@@ -676,14 +513,14 @@ async fn key_package_is_available_until_its_session_ends() {
     assert_eq!((status, &problem["code"]), (404, &json!("no_such_user")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn handshake_retry_is_deduplicated_after_the_leader_is_killed() {
-    let mut nodes = ProcessCluster::start().await;
-    let anna = ExternalClient::register(nodes.plain_address(1), "kill-anna").await;
-    let ben = ExternalClient::register(nodes.plain_address(1), "kill-ben").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "kill-anna").await;
+    let ben = cluster.create_user(1, "kill-ben").await;
     let conversation = create_group(&anna, "kill", &["kill-ben"]).await;
     let cid = group_id("kill");
-    let mut anna_conn = BinaryClient::connect(nodes.plain_address(1), &anna).await;
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
     assert_eq!(
         anna_conn.send(to_group("kill"), "h0", key_change_body(cid, 0, 0, "anna")).await,
         Ok(1)
@@ -692,11 +529,13 @@ async fn handshake_retry_is_deduplicated_after_the_leader_is_killed() {
         anna_conn.send(to_group("kill"), "h1", key_change_body(cid, 1, 0, "anna")).await,
         Ok(2)
     );
-    let leader = nodes.leader_of("kill").await;
-    nodes.kill(leader).await;
-    let survivors: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
-    let mut anna_conn = BinaryClient::connect(nodes.plain_address(survivors[0]), &anna).await;
-    let mut ben_conn = BinaryClient::connect(nodes.plain_address(survivors[1]), &ben).await;
+    let leader = cluster.leader_of(cid.slot()).await;
+    cluster.kill(leader);
+    // Waits for the election.
+    cluster.leader_of(cid.slot()).await;
+    let survivors: Vec<u64> = cluster.node_ids().filter(|node| *node != leader).collect();
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(survivors[0]), &anna).await;
+    let mut ben_conn = BinaryClient::connect(cluster.plain_address(survivors[1]), &ben).await;
     assert_eq!(
         anna_conn.send(to_group("kill"), "h1", key_change_body(cid, 1, 0, "anna")).await,
         Ok(2),
@@ -709,7 +548,8 @@ async fn handshake_retry_is_deduplicated_after_the_leader_is_killed() {
         Ok(3)
     );
     assert_eq!(anna_conn.wait_for_message(3).await.sender, "kill-ben");
-    let state = encryption_state(&anna.via(nodes.plain_address(survivors[0])), &conversation).await;
+    let state =
+        encryption_state(&anna.via(cluster.plain_address(survivors[0])), &conversation).await;
     assert_eq!((&state["epoch"], &state["sequence"]), (&json!(3), &json!(3)));
 }
 

@@ -1,27 +1,31 @@
-//! Failover tests with in-process nodes that stop, are partitioned and come back. Each test starts
-//! its own cluster, because it injects faults.
+//! Failover tests with nodes that stop, are partitioned and come back.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chat::{ConversationId, UserId};
 use serde_json::{Value, json};
 use tests::{
-    ChatConnection, Cluster, ClusterOptions, ExternalClient, PASSWORD, expect_problem, http,
-    payload_items, with_timeout,
+    ChatConnection, Cluster, ExternalClient, PASSWORD, advance, cluster_test, expect_problem,
+    holds_after, payload_items, with_timeout,
 };
 use tokio::time::timeout;
 
+use crate::sessions::REVOCATION_TIMEOUT;
+
 /// A node in a minority partition must refuse requests within this time.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Every node must refuse an ended session within this time.
-const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Enough for a node to find its peers and their leaders after a partition has healed.
+const HEALING_DELAY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// More than the number of shards, so that the conversations spread over all of them.
 const CONVERSATIONS: usize = 6;
 /// Rounds of one message per conversation while a node stops. The interval is shorter than an
 /// acknowledgement takes.
-const ROUNDS: usize = 200;
+const ROUNDS_MIN: usize = 25;
+const ROUNDS_MAX: usize = 200;
 const ROUND_INTERVAL: Duration = Duration::from_millis(8);
 /// Number of users that send concurrent REST requests to a partitioned node.
 const REST_CLIENTS: usize = 3;
@@ -63,7 +67,7 @@ impl RetryingSender {
                     }
                 };
                 let Some(mut chat) = chat else {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    advance(RETRY_INTERVAL).await;
                     continue;
                 };
                 let Some(response) = chat.try_request(message.clone()).await else { continue };
@@ -72,7 +76,7 @@ impl RetryingSender {
                     return response;
                 }
                 assert_eq!(response["error"]["retryable"], json!(true), "{response}");
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                advance(RETRY_INTERVAL).await;
             }
         })
         .await;
@@ -107,7 +111,7 @@ async fn send_from_all(senders: &mut [RetryingSender], messages: usize) {
 async fn assert_consistent_histories(cluster: &Cluster, senders: &[RetryingSender]) {
     for pair in senders.chunks(2) {
         let mut histories = Vec::new();
-        for node in 1..=3 {
+        for node in cluster.node_ids() {
             histories
                 .push(pair[0].client.via(cluster.plain_address(node)).history(&pair[0].peer).await);
         }
@@ -134,12 +138,12 @@ async fn assert_consistent_histories(cluster: &Cluster, senders: &[RetryingSende
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn rolling_restart_loses_no_acknowledged_message() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
+    let mut cluster = Cluster::start().await;
     let mut senders = register_senders(&cluster).await;
     send_from_all(&mut senders, 2).await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let stopping = cluster.stop_node(node);
         let sending = send_from_all(&mut senders, 10);
         tokio::join!(stopping, sending);
@@ -149,15 +153,14 @@ async fn rolling_restart_loses_no_acknowledged_message() {
         cluster.wait_ready(node).await;
         assert_consistent_histories(&cluster, &senders).await;
     }
-    cluster.stop().await;
 }
 
 /// The client pipelines messages without order numbers. They must be stored in the order in which
 /// they arrived.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unnumbered_messages_keep_their_order_across_leader_changes() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "anna").await;
     let groups: Vec<String> = (0..CONVERSATIONS).map(|n| format!("group-{n}")).collect();
     for group in &groups {
         let group = json!({ "groupId": group, "name": "G", "members": [] });
@@ -166,16 +169,20 @@ async fn unnumbered_messages_keep_their_order_across_leader_changes() {
     let mut chat = anna.open_chat().await;
     let mut unanswered = BTreeSet::new();
     for node in [2, 3] {
-        let stopping = cluster.stop_node(node);
+        let has_stopped = Cell::new(false);
+        let stopping = async {
+            cluster.stop_node(node).await;
+            has_stopped.set(true);
+        };
         let sending = async {
-            for n in 0..ROUNDS {
+            for n in (0..ROUNDS_MAX).take_while(|n| *n < ROUNDS_MIN || !has_stopped.get()) {
                 for group in &groups {
                     let id = format!("{node}-{n:04}-{group}");
                     let item = chat.group_message(group, &id, "text");
                     chat.send_item(item).await;
                     unanswered.insert(id);
                 }
-                tokio::time::sleep(ROUND_INTERVAL).await;
+                advance(ROUND_INTERVAL).await;
             }
         };
         tokio::join!(stopping, sending);
@@ -193,52 +200,60 @@ async fn unnumbered_messages_keep_their_order_across_leader_changes() {
             history.iter().map(|message| message["messageId"].as_str()).collect();
         assert!(!ids.is_empty() && ids.is_sorted(), "{group}: {ids:?}");
     }
-    cluster.stop().await;
 }
 
 /// Asserts that a partitioned node refuses requests that need a quorum, in time and with a
 /// retryable error.
 async fn assert_requests_refused(cluster: &Cluster, node: u64, sender: &RetryingSender) {
-    let address = cluster.plain_address(node);
     let name = &sender.client.user;
     let user = json!({ "userId": format!("new-{node}-{name}"), "password": PASSWORD });
     let login = json!({ "userId": name, "password": PASSWORD });
     let group = json!({ "groupId": format!("group-{node}-{name}"), "name": "G", "members": [] });
-    let bearer = Some(sender.client.token.as_str());
-    let history = format!("/messages/{}", sender.peer);
+    let anonymous = cluster.api(node);
+    let logged_in = anonymous.with_token(&sender.client.token);
+    let history = format!("GET /messages/{}", sender.peer);
     let requests = [
-        ("POST", "/v1/users", None, user.to_string()),
-        ("POST", "/v1/sessions", None, login.to_string()),
-        ("POST", "/v1/groups", bearer, group.to_string()),
-        ("GET", history.as_str(), bearer, String::new()),
+        (&anonymous, "POST /v1/users", user),
+        (&anonymous, "POST /v1/sessions", login),
+        (&logged_in, "POST /v1/groups", group),
+        (&logged_in, history.as_str(), Value::Null),
     ];
-    let checks = requests.iter().map(|(method, path, bearer, body)| async move {
-        let response = http::request(address, method, path, *bearer, body);
-        let response = timeout(REFUSAL_TIMEOUT, response)
-            .await
-            .expect("the node responds in time")
-            .expect("a response");
+    let checks = requests.map(|(api, request, body)| async move {
+        let response = timeout(REFUSAL_TIMEOUT, api.send_json(request, body)).await;
+        let response = response.expect("the node responds in time");
         let error = expect_problem(&response);
-        assert_eq!(error["retryable"], json!(true), "{method} {path}: {error}");
-        assert!(error["retry_after_ms"].is_u64(), "{method} {path}: {error}");
-        assert!([503, 504].contains(&response.status), "{method} {path}: {error}");
+        assert_eq!(error["retryable"], json!(true), "{request}: {error}");
+        assert!(error["retry_after_ms"].is_u64(), "{request}: {error}");
+        assert!([503, 504].contains(&response.status), "{request}: {error}");
     });
     futures::future::join_all(checks).await;
 }
 
-/// Asserts that a user whose session the node validated recently can still read with
-/// `consistency=local`.
-async fn assert_local_read_works(cluster: &Cluster, node: u64, sender: &RetryingSender) {
-    let local = format!("/messages/{}?consistency=local", sender.peer);
-    let local =
-        sender.client.via(cluster.plain_address(node)).request_ok("GET", &local, None).await;
-    assert!(!payload_items(&local).is_empty());
+/// Creates a user at `node` with one note to self, such that the node holds a replica of both the
+/// account and the notes. Returns the user and the path that reads the notes from that replica.
+async fn create_local_reader(cluster: &Cluster, node: u64) -> (ExternalClient, String) {
+    let holds = async |slot: u16| {
+        let shard = cluster.shard_of(slot).await;
+        shard["voters"].as_array().expect("a list").contains(&json!(node))
+    };
+    for number in 0..100 {
+        let name = format!("reader-{node}-{number}");
+        let user: UserId = name.parse().expect("a valid id");
+        if holds(user.slot()).await && holds(ConversationId::direct(&user, &user).slot()).await {
+            let reader = cluster.create_user(node, &name).await;
+            reader.open_chat().await.send_text_ok(&name, "m1", "a note").await;
+            // This linearizable read makes the node apply the note.
+            reader.history(&name).await;
+            return (reader, format!("/messages/{name}?consistency=local"));
+        }
+    }
+    panic!("node {node} holds no shard");
 }
 
 /// Sends a request, so that `node` validates the session and caches the result.
 async fn validate_session_at(cluster: &Cluster, node: u64, client: &ExternalClient) {
     let path = format!("/v1/users/{}", client.user);
-    client.via(cluster.plain_address(node)).request_ok("GET", &path, None).await;
+    client.via(cluster.plain_address(node)).rest().get(&path).await;
 }
 
 /// Asserts that a partitioned node refuses a message, in time and with a retryable error, or else
@@ -254,9 +269,9 @@ async fn assert_message_refused(sender: &RetryingSender, chat: &mut ChatConnecti
     true
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
-    let cluster = Cluster::start(ClusterOptions::default()).await;
+    let cluster = Cluster::start().await;
     let mut senders = register_senders(&cluster).await;
     send_from_all(&mut senders, 2).await;
     for node in 1..=3 {
@@ -272,15 +287,15 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
         }
         let acked_before =
             senders.iter().map(|sender| sender.acknowledged.len()).collect::<Vec<_>>();
-        let others: Vec<u64> = (1..=3).filter(|other| *other != node).collect();
+        let others: Vec<u64> = cluster.node_ids().filter(|other| *other != node).collect();
+        let (reader, local_read) = create_local_reader(&cluster, node).await;
         let rest_clients = &senders[..REST_CLIENTS];
         let validations =
             rest_clients.iter().map(|sender| validate_session_at(&cluster, node, &sender.client));
         futures::future::join_all(validations).await;
         cluster.partition(node, &others).await;
-        let reading =
-            rest_clients.iter().map(|sender| assert_local_read_works(&cluster, node, sender));
-        futures::future::join_all(reading).await;
+        // A session that the node has validated recently can still read its replicas.
+        assert!(!payload_items(&reader.rest().get(&local_read).await).is_empty());
         // Check once before the nodes have detected the partition, and once after.
         for _ in 0..2 {
             let sends =
@@ -310,7 +325,7 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
             let mut next = first;
             while next < first + missed {
                 let Some(frame) = chat.try_next_frame().await else {
-                    validate_session_at(&cluster, node, device).await;
+                    device.rest().retrying().get(&format!("/v1/users/{}", device.user)).await;
                     *chat = device.open_chat().await;
                     next = first;
                     continue;
@@ -338,133 +353,16 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
         }
         assert_consistent_histories(&cluster, &senders).await;
     }
-    cluster.stop().await;
 }
 
 fn plain_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
-    (1..=3).map(|node| cluster.plain_address(node)).collect()
+    cluster.node_ids().map(|node| cluster.plain_address(node)).collect()
 }
 
-/// Creates users, groups, messages and cursors, restarts the whole cluster, and checks that all
-/// state is preserved.
-async fn check_full_restart(engine: &'static str) {
-    let mut cluster = Cluster::start(ClusterOptions { engine, ..ClusterOptions::default() }).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(2), "ben").await;
-    let logged_out = ben.new_device("gone").await;
-    let mut anna_chat = anna.open_chat().await;
-    let mut ben_chat = ben.open_chat().await;
-    let group = json!({ "groupId": "crew", "name": "Crew", "members": ["ben"], "history": "all" });
-    let created = anna.request_ok("POST", "/v1/groups", Some(&group)).await;
-    let item = anna_chat.group_message("crew", "g1", "hello all");
-    anna_chat.send_ok(item).await;
-    for n in 1..=10 {
-        anna_chat.send_text_ok("ben", &format!("m{n}"), &format!("text {n}")).await;
-    }
-    let received = ben_chat.next_messages(11).await;
-    let nth_direct = |n: usize| {
-        received
-            .iter()
-            .filter(|message| message["receiverId"] == "ben")
-            .nth(n - 1)
-            .expect("it was received")
-            .clone()
-    };
-    ben_chat.confirm(&nth_direct(5), "read").await;
-    ben_chat.confirm(&nth_direct(8), "delivered").await;
-    anna_chat
-        .wait_for_item(|item| item["sequence"] == json!(8) && item["delivered"] == json!(true))
-        .await;
-    logged_out.request_ok("DELETE", "/v1/sessions/current", None).await;
-    let before = (anna.history("ben").await, anna.history("crew").await);
-    let members = ben.request_ok("GET", "/v1/groups/crew", None).await;
-
-    cluster.stop_all().await;
-    cluster.start_all().await;
-    for node in 1..=3 {
-        let anna = anna.via(cluster.plain_address(node));
-        let ben = ben.via(cluster.plain_address(node));
-        assert_eq!(
-            (anna.history("ben").await, anna.history("crew").await),
-            before,
-            "messages and their statuses survive"
-        );
-        assert_eq!(
-            ben.request_ok("GET", "/v1/groups/crew", None).await,
-            members,
-            "members and roles survive"
-        );
-        let (status, _) = logged_out
-            .via(cluster.plain_address(node))
-            .request_err("GET", "/v1/conversations", None)
-            .await;
-        assert_eq!(status, 401, "an ended session stays ended");
-        let list = ben.request_ok("GET", "/v1/conversations", None).await;
-        assert_eq!(list["conversations"].as_array().map(Vec::len), Some(2), "{list}");
-        let presence = ben.request_ok("GET", "/v1/presence/ben", None).await;
-        assert!(
-            presence["lastSeen"].is_string() && presence["online"] == json!(false),
-            "{presence}"
-        );
-    }
-    let (status, body) = http::json(
-        cluster.plain_address(3),
-        "POST",
-        "/v1/users",
-        None,
-        Some(&json!({ "userId": "anna", "password": "another password" })),
-    )
-    .await;
-    assert_eq!(status, 409, "{body}");
-    ExternalClient::log_in(cluster.plain_address(3), "anna", "after").await;
-    let refreshed = json!({ "refreshToken": anna.refresh });
-    let (status, body) = http::json(
-        cluster.plain_address(2),
-        "POST",
-        "/v1/sessions/refresh",
-        None,
-        Some(&refreshed),
-    )
-    .await;
-    assert_eq!(status / 100, 2, "{body}");
-
-    // Cursors and order numbers continue where they were.
-    let mut ben_chat = ben.via(cluster.plain_address(1)).open_chat().await;
-    let missed = ben_chat.next_messages(3).await;
-    let texts: Vec<&Value> = missed
-        .iter()
-        .filter(|message| message["receiverId"] == "ben")
-        .map(|message| &message["messageText"])
-        .collect();
-    assert_eq!(texts, ["text 9", "text 10"], "the cursor is unchanged");
-    assert!(missed.iter().any(|message| message["conversationId"] == created["conversationId"]));
-    let mut anna_chat = anna.via(cluster.plain_address(3)).open_chat().await;
-    let retry = anna_chat.send_text_ok("ben", "m3", "text 3").await;
-    assert_eq!(
-        (&retry["sequence"], &retry["read"]),
-        (&json!(3), &json!(true)),
-        "a retry is still deduplicated"
-    );
-    let next = anna_chat.send_text_ok("ben", "m11", "text 11").await;
-    assert_eq!((&next["sequence"], &next["orderNumber"]), (&json!(11), &json!(11)));
-    assert_eq!(ben_chat.next_messages(1).await[0]["messageText"], "text 11");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_survives_a_full_cluster_restart_on_fjall() {
-    check_full_restart("fjall").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_survives_a_full_cluster_restart_on_sled() {
-    check_full_restart("sled").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn stopping_node_sends_go_away_with_other_addresses() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "anna").await;
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("anna", "m1", "before").await;
     cluster.stop_node(1).await;
@@ -474,7 +372,7 @@ async fn stopping_node_sends_go_away_with_other_addresses() {
         frame = chat.next_frame().await;
     }
     let addresses = frame["goAway"]["addresses"].as_array().expect("a list of addresses").clone();
-    assert_eq!(addresses.len(), 2, "{frame}");
+    assert_eq!(addresses.len(), cluster.node_ids().count() - 1, "{frame}");
     assert_eq!(
         chat.wait_for_close(REFUSAL_TIMEOUT).await.1,
         Some(1001),
@@ -486,42 +384,29 @@ async fn stopping_node_sends_go_away_with_other_addresses() {
         json!(2),
         "the session is valid at another node"
     );
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn partitioned_node_refuses_an_ended_session_in_time() {
-    let cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
-    let via_node_3 = anna.via(cluster.plain_address(3));
-    let path = "/messages/anna?consistency=local";
-    validate_session_at(&cluster, 3, &anna).await;
-    cluster.partition(3, &[1, 2]).await;
-    via_node_3.request_ok("GET", path, None).await;
+    let cluster = Cluster::start().await;
+    let (reader, path) = create_local_reader(&cluster, 3).await;
+    let others: Vec<u64> = cluster.node_ids().filter(|node| *node != 3).collect();
+    cluster.partition(3, &others).await;
+    reader.request_ok("GET", &path, None).await;
     // Shards that node 3 led must elect new leaders first. The response to a successful logout may
     // be lost, so 401 counts too.
-    with_timeout(async {
-        while ![204, 401]
-            .contains(&anna.request_json("DELETE", "/v1/sessions/current", None).await.0)
-        {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+    let majority = reader.via(cluster.plain_address(1)).rest().retrying();
+    let (status, body) = majority.call("DELETE /v1/sessions/current", Value::Null).await;
+    assert!([204, 401].contains(&status), "{body}");
+    holds_after(REVOCATION_TIMEOUT, "the ended session is refused", async || {
+        reader.request_json("GET", &path, None).await.0 != 200
     })
     .await;
-    let refused = async {
-        while via_node_3.request_json("GET", path, None).await.0 == 200 {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    };
-    timeout(REVOCATION_TIMEOUT, refused).await.expect("an ended session is refused in time");
-    let (status, problem) = via_node_3.request_err("GET", path, None).await;
+    let (status, problem) = reader.request_err("GET", &path, None).await;
     assert_eq!((status, &problem["retryable"]), (503, &json!(true)), "{problem}");
     cluster.partition(3, &[]).await;
-    with_timeout(async {
-        while via_node_3.request_err("GET", path, None).await.1["code"] != "session_ended" {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+    holds_after(HEALING_DELAY, "the node learns that the session has ended", async || {
+        reader.request_err("GET", &path, None).await.1["code"] == "session_ended"
     })
     .await;
-    cluster.stop().await;
 }

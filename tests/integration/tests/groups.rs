@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::limits::MEMBERS_MAX;
 use serde_json::{Value, json};
-use tests::{ChatConnection, ExternalClient, SharedCluster, http, payload_items, with_timeout};
+use tests::{ChatConnection, Cluster, ExternalClient, cluster_test, holds_after, payload_items};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+use crate::status::UPDATE_DELAY;
 
 async fn create_group(
     owner: &ExternalClient,
@@ -71,9 +71,9 @@ async fn invitation_refusal(client: &ExternalClient, invitation: &str) -> String
     accepted["code"].as_str().expect("a refusal").to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn group_has_the_given_or_a_generated_id_and_its_creator_is_owner() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "own-anna").await;
     cluster.create_user(2, "own-ben").await;
     let created = create_group(&anna, "own/group+1=", &["own-ben", "own-ben"], None).await;
@@ -95,15 +95,15 @@ async fn group_has_the_given_or_a_generated_id_and_its_creator_is_owner() {
     assert!(error["detail"].as_str().expect("text").contains("own-nobody"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn new_conversation_is_on_every_members_list_once_acknowledged() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "list-anna").await;
     let mut anna_chat = anna.open_chat().await;
-    for n in 1..=6u64 {
+    for (n, node) in (1..=6).zip(cluster.node_ids().cycle()) {
         let ben = format!("list-ben-{n}");
         let cara = format!("list-cara-{n}");
-        let node = cluster.plain_address(n % 3 + 1);
+        let node = cluster.plain_address(node);
         let ben_client = cluster.create_user(1, &ben).await.via(node);
         let cara_client = cluster.create_user(1, &cara).await.via(node);
         let conversation_ids = async |client: &ExternalClient| -> Vec<Value> {
@@ -146,9 +146,9 @@ async fn new_conversation_is_on_every_members_list_once_acknowledged() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn group_messages_reach_every_member_in_the_same_order() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let names = ["all-anna", "all-ben", "all-cara", "all-dora"];
     let mut members = Vec::new();
     for (node, name) in [1, 2, 3, 1].into_iter().zip(names) {
@@ -166,15 +166,11 @@ async fn group_messages_reach_every_member_in_the_same_order() {
             .collect();
         chat.send_items(&batch).await;
     }
-    let history = with_timeout(async {
-        loop {
-            let history = members[0].history("all-group").await;
-            if history.len() == 20 {
-                break history;
-            }
-        }
-    });
-    let history = history.await;
+    holds_after(UPDATE_DELAY, "all messages are stored", async || {
+        members[0].history("all-group").await.len() == 20
+    })
+    .await;
+    let history = members[0].history("all-group").await;
     for (chat, name) in chats.iter_mut().zip(names) {
         let others: Vec<&Value> =
             history.iter().filter(|message| message["senderId"] != name).collect();
@@ -195,9 +191,9 @@ async fn group_messages_reach_every_member_in_the_same_order() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn history_setting_decides_what_a_new_member_sees() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "join-anna").await;
     let ben = cluster.create_user(2, "join-ben").await;
     let second = ben.new_device("second").await.via(cluster.plain_address(3));
@@ -214,7 +210,7 @@ async fn history_setting_decides_what_a_new_member_sees() {
         assert_eq!(add_members(&anna, group, &["join-ben"]).await.0, 200);
         send_to_group(&mut anna_chat, group, "after 1").await;
         send_to_group(&mut anna_chat, group, "after 2").await;
-        for node in 1..=3 {
+        for node in cluster.node_ids() {
             let via_node = ben.via(cluster.plain_address(node));
             assert_eq!(texts(&via_node.history(group).await), visible, "{group}");
             let path = format!("/v1/messages/{}", first["canonicalId"].as_str().expect("an id"));
@@ -246,9 +242,9 @@ async fn last_canonical_id(client: &ExternalClient, group: &str) -> String {
         .to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn removed_member_is_refused_and_receives_no_more_messages() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "rem-anna").await;
     let ben = cluster.create_user(2, "rem-ben").await;
     let cara = cluster.create_user(3, "rem-cara").await;
@@ -267,7 +263,7 @@ async fn removed_member_is_refused_and_receives_no_more_messages() {
 
         let id = stored["canonicalId"].as_str().expect("an id");
         let rejoin = json!({ "members": ["rem-ben"] });
-        for node in 1..=3 {
+        for node in cluster.node_ids() {
             let via_node = ben.via(cluster.plain_address(node));
             for (method, path, body) in [
                 ("GET", format!("/messages/{group}"), None),
@@ -299,9 +295,9 @@ async fn removed_member_is_refused_and_receives_no_more_messages() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn rejoined_member_sees_only_messages_since_rejoining() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "back-anna").await;
     let ben = cluster.create_user(2, "back-ben").await;
     create_group(&anna, "back-group", &["back-ben"], None).await;
@@ -324,9 +320,9 @@ async fn rejoined_member_sees_only_messages_since_rejoining() {
     assert_eq!(texts(&anna_chat.next_messages(1).await), ["four"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn adding_and_removing_members_requires_permission() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "may-anna").await;
     let ben = cluster.create_user(2, "may-ben").await;
     let cara = cluster.create_user(3, "may-cara").await;
@@ -357,9 +353,9 @@ async fn adding_and_removing_members_requires_permission() {
     assert_eq!((status, &error["code"]), (403, &json!("left_group")), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn member_limit_is_checked_before_the_users_are_looked_up() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "full-anna").await;
     create_group(&anna, "full-group", &[], None).await;
     // These users do not exist: members are counted before they are looked up.
@@ -374,14 +370,14 @@ async fn member_limit_is_checked_before_the_users_are_looked_up() {
     assert_eq!((status, &error["code"]), (404, &json!("no_such_conversation")), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn accepting_an_invitation_works_on_any_node_and_is_idempotent() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "inv-anna").await;
     let ben = cluster.create_user(2, "inv-ben").await;
     let created = create_group(&anna, "inv-group", &[], None).await;
     let invitation = create_invitation(&anna, "inv-group", json!({})).await;
-    for node in [2, 3, 1] {
+    for node in cluster.node_ids().rev() {
         let via_node = ben.via(cluster.plain_address(node));
         let details =
             via_node.request_ok("GET", &format!("/v1/invitations/{invitation}"), None).await;
@@ -406,9 +402,9 @@ async fn accepting_an_invitation_works_on_any_node_and_is_idempotent() {
     assert_eq!((&changes[0]["kind"], &changes[0]["by"]), (&json!("added"), &json!("inv-anna")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn expired_altered_and_forged_invitations_are_refused() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "forge-anna").await;
     let ben = cluster.create_user(2, "forge-ben").await;
     for group in ["forge-open", "forge-shut"] {
@@ -431,25 +427,23 @@ async fn expired_altered_and_forged_invitations_are_refused() {
         assert_eq!(invitation_refusal(&ben, forged).await, "no_such_invitation", "{forged}");
     }
     // An invitation is not an access token.
-    let node = cluster.plain_address(1);
-    let (status, error) = http::json(node, "GET", "/v1/conversations", Some(&valid), None).await;
+    let api = cluster.api(1).with_token(&valid);
+    let (status, error) = api.call("GET /v1/conversations", Value::Null).await;
     assert_eq!((status, &error["code"]), (401, &json!("unauthenticated")));
 
     let path = format!("/v1/invitations/{short_lived}");
-    let expired = async {
-        while ben.request_json("GET", &path, None).await.0 != 410 {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    with_timeout(expired).await;
+    holds_after(Duration::from_secs(1), "the invitation expires", async || {
+        ben.request_json("GET", &path, None).await.0 == 410
+    })
+    .await;
     assert_eq!(invitation_refusal(&ben, &short_lived).await, "invitation_expired");
     let (status, _) = ben.request_err("GET", "/v1/groups/forge-open", None).await;
     assert_eq!(status, 403, "ben is not a member");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invitation_is_invalid_once_its_creator_is_demoted_or_leaves() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "lost-anna").await;
     let ben = cluster.create_user(2, "lost-ben").await;
     let cara = cluster.create_user(3, "lost-cara").await;
@@ -469,9 +463,9 @@ async fn invitation_is_invalid_once_its_creator_is_demoted_or_leaves() {
     assert_eq!(details["members"], json!([{ "userId": "lost-anna", "role": "owner" }]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn old_invitation_readmits_a_member_who_left_but_not_a_removed_one() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "door-anna").await;
     let ben = cluster.create_user(2, "door-ben").await;
     create_group(&anna, "door-group", &[], None).await;
@@ -480,7 +474,7 @@ async fn old_invitation_readmits_a_member_who_left_but_not_a_removed_one() {
     assert_eq!(remove_member(&ben, "door-group", "door-ben").await.0, 204);
     assert_eq!(accept_invitation(&ben, &invitation).await.0, 200, "ben left voluntarily");
     assert_eq!(remove_member(&anna, "door-group", "door-ben").await.0, 204);
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = ben.via(cluster.plain_address(node));
         assert_eq!(invitation_refusal(&via_node, &invitation).await, "not_allowed");
     }

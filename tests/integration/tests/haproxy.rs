@@ -1,8 +1,8 @@
 //! The examples in `deploy/haproxy`, run by a real HAProxy in front of three nodes.
 //!
-//! `cargo test --workspace --features tests/haproxy --test haproxy` runs this. Plain `cargo test`
-//! does not, because it needs no installed program. The proxy connects from 127.0.0.1 and each
-//! client from another loopback address.
+//! Build `synod` with `cargo build --workspace`, then run `cargo test --workspace --test haproxy`.
+//! Plain `cargo test` skips it, so that it needs only Rust. The proxy connects from 127.0.0.1 and
+//! each client from another loopback address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use rustls::pki_types::ServerName;
-use serde_json::{Value, json};
-use tests::{Cluster, ClusterOptions, ExternalClient, PASSWORD, http, ports, tls};
+use serde_json::json;
+use tests::{Cluster, PASSWORD, http, ports, tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -107,7 +107,7 @@ impl HaProxy {
         let client = tls::https_client(&self.ca_pem, "http/1.1", None)
             .local_address(IpAddr::from([127, 0, 0, host]));
         let url = format!("https://{}/v1/sessions", self.address);
-        let response = http::request_https(client, ("POST", &url), |request| {
+        let response = http::request_https(client, "POST", &url, |request| {
             request
                 .header("x-forwarded-for", format!("192.0.2.{forged}"))
                 .header("content-type", "application/json")
@@ -129,21 +129,14 @@ impl HaProxy {
 }
 
 async fn start_cluster(proxy_protocol: bool) -> Cluster {
-    let mut cluster = Cluster::prepare_named(
-        "test",
-        ClusterOptions { shards: 1, ..ClusterOptions::default() },
-        LIMITS,
-    );
     let listen = format!("{LISTEN}proxy_protocol = {proxy_protocol}\n");
-    cluster.edit_configs(|text| text.replace("[listen]\n", &listen));
-    cluster.start_all().await;
-    cluster
+    Cluster::builder().nodes(3).config(LIMITS).config(&listen).start().await
 }
 
 async fn check_example(example: &str, proxy_protocol: bool) {
     let cluster = start_cluster(proxy_protocol).await;
     let proxy = HaProxy::start(example, &cluster);
-    let alice = ExternalClient::register(cluster.plain_address(1), "alice").await;
+    let alice = cluster.create_user(1, "alice").await;
     for node in 1..=3 {
         proxy.wait_for_health_check(node, "UP", 200).await;
     }
@@ -177,17 +170,14 @@ async fn check_example(example: &str, proxy_protocol: bool) {
         assert_eq!(proxy.sign_in(host, 0, "alice", PASSWORD).await, Some(201));
     }
 
-    let token = cluster.create_operator("ada").await;
-    let address = cluster.plain_address(1);
-    let path = "/v1/cluster/nodes/2/state";
+    let operator = cluster.operator().await;
     for (state, health, status) in [("draining", "DOWN", 503), ("ready", "UP", 200)] {
-        let body: Value = json!({ "state": state });
-        let (code, response) = http::json(address, "POST", path, Some(&token), Some(&body)).await;
+        let body = json!({ "state": state });
+        let (code, response) = operator.call("POST /v1/cluster/nodes/2/state", body).await;
         assert_eq!(code, 200, "{response}");
         proxy.wait_for_health_check(2, health, status).await;
     }
     drop(proxy);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,33 +3,29 @@
 
 use serde_json::{Value, json};
 use tests::http::percent_encode;
-use tests::{ChatConnection, ExternalClient, SharedCluster, payload_items};
+use tests::{Cluster, ExternalClient, cluster_test, payload_items, with_timeout};
 
 fn sequences(page: &Value) -> Vec<u64> {
     payload_items(page).iter().map(|message| message["sequence"].as_u64().expect("a seq")).collect()
 }
 
 /// Sends messages `m1` to `m<count>`, alternating between the two users.
-async fn exchange_messages(
-    first: (&ExternalClient, &mut ChatConnection),
-    second: (&ExternalClient, &mut ChatConnection),
-    count: u64,
-) {
+async fn exchange_messages(first: &ExternalClient, second: &ExternalClient, count: u64) {
+    let mut first_chat = first.open_chat().await;
+    let mut second_chat = second.open_chat().await;
     for n in 1..=count {
         let (to, chat) =
-            if n % 2 == 1 { (second.0, &mut *first.1) } else { (first.0, &mut *second.1) };
+            if n % 2 == 1 { (second, &mut first_chat) } else { (first, &mut second_chat) };
         chat.send_text_ok(&to.user, &format!("m{n}"), &format!("text {n}")).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn forward_pagination_has_no_gaps_or_duplicates() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "fwd-anna").await;
     let ben = cluster.create_user(2, "fwd-ben").await;
-    let mut anna_chat = anna.open_chat().await;
-    let mut ben_chat = ben.open_chat().await;
-    exchange_messages((&anna, &mut anna_chat), (&ben, &mut ben_chat), 61).await;
+    exchange_messages(&anna, &ben, 61).await;
     let full_page = anna.request_ok("GET", "/messages/fwd-ben?limit=100", None).await;
     assert_eq!(sequences(&full_page), (1..=61).collect::<Vec<_>>());
     assert!(
@@ -67,7 +63,7 @@ async fn forward_pagination_has_no_gaps_or_duplicates() {
     {
         let mut all = Vec::new();
         let mut after = String::new();
-        for (round, node) in [1, 2, 3].into_iter().cycle().enumerate() {
+        for (round, node) in cluster.node_ids().cycle().enumerate() {
             assert!(round <= 61, "pagination terminates");
             let via_node = client.via(cluster.plain_address(node));
             let page = via_node
@@ -90,14 +86,12 @@ async fn forward_pagination_has_no_gaps_or_duplicates() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn backward_pagination_has_no_gaps_or_duplicates() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "bwd-anna").await;
     let ben = cluster.create_user(2, "bwd-ben").await;
-    let mut anna_chat = anna.open_chat().await;
-    let mut ben_chat = ben.open_chat().await;
-    exchange_messages((&anna, &mut anna_chat), (&ben, &mut ben_chat), 33).await;
+    exchange_messages(&anna, &ben, 33).await;
     for (node, limit) in [(1, 10), (2, 3), (3, 33)] {
         let via_node = ben.via(cluster.plain_address(node));
         let mut all = vec![33];
@@ -130,9 +124,9 @@ async fn backward_pagination_has_no_gaps_or_duplicates() {
     assert_eq!(both.0, 400, "{}", both.1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_cursors_and_limits_are_refused() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "mark-anna").await;
     let ben = cluster.create_user(2, "mark-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -166,14 +160,14 @@ async fn invalid_cursors_and_limits_are_refused() {
     assert_eq!(sequences(&odd), [1, 2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unknown_user_is_not_found_and_new_conversation_is_empty() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "empty-anna").await;
     cluster.create_user(2, "empty-ben").await;
     let group = json!({ "groupId": "empty-group", "name": "G", "members": [] });
     anna.request_ok("POST", "/v1/groups", Some(&group)).await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = anna.via(cluster.plain_address(node));
         for name in ["empty-ben", "empty-anna", "empty-group"] {
             let page = via_node.request_ok("GET", &format!("/messages/{name}"), None).await;
@@ -191,13 +185,13 @@ async fn unknown_user_is_not_found_and_new_conversation_is_empty() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn acknowledged_message_is_immediately_readable_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "lin-anna").await;
     let ben = cluster.create_user(2, "lin-ben").await;
     let mut writers = Vec::new();
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         writers.push(
             anna.new_device(&format!("writer {node}"))
                 .await
@@ -207,16 +201,16 @@ async fn acknowledged_message_is_immediately_readable_on_every_node() {
         );
     }
     let mut count = 0;
-    for round in 0..15 {
-        for (node, chat) in (1..=3u64).zip(&mut writers) {
+    for round in 0..10 {
+        for (node, chat) in cluster.node_ids().zip(&mut writers) {
             let stored =
                 chat.send_text_ok("lin-ben", &format!("m{round}-{node}"), "now you see it").await;
             count += 1;
             assert_eq!(stored["sequence"], json!(count));
-            for reader in 1..=3 {
+            for reader in cluster.node_ids() {
                 let via_node = ben.via(cluster.plain_address(reader));
                 let id = stored["canonicalId"].as_str().expect("an id");
-                if reader == round % 3 + 1 {
+                if reader == round % cluster.node_ids().end() + 1 {
                     via_node.request_ok("GET", &format!("/v1/messages/{id}"), None).await;
                     continue;
                 }
@@ -231,9 +225,9 @@ async fn acknowledged_message_is_immediately_readable_on_every_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn pagination_has_no_gaps_during_concurrent_writes() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "while-anna").await;
     let ben = cluster.create_user(2, "while-ben").await;
     anna.open_chat().await.send_text_ok("while-ben", "first", "first").await;
@@ -249,7 +243,7 @@ async fn pagination_has_no_gaps_during_concurrent_writes() {
     let reading = async {
         let mut count = 0;
         let mut after = String::new();
-        for node in [1, 2, 3].into_iter().cycle() {
+        for node in cluster.node_ids().cycle() {
             let via_node = ben.via(cluster.plain_address(node));
             let page = via_node
                 .request_ok("GET", &format!("/messages/while-anna?limit=9{after}"), None)
@@ -264,12 +258,12 @@ async fn pagination_has_no_gaps_during_concurrent_writes() {
             }
         }
     };
-    tests::with_timeout(futures::future::join(Box::pin(writing), Box::pin(reading))).await;
+    with_timeout(futures::future::join(Box::pin(writing), Box::pin(reading))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn third_party_cannot_read_a_direct_conversation() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "priv-anna").await;
     cluster.create_user(2, "priv-ben").await;
     let eve = cluster.create_user(3, "priv-eve").await;

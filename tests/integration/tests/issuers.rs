@@ -1,54 +1,20 @@
 //! Tests of external token issuers (`auth.issuers`): users authenticate with JWTs signed by the
 //! operator's own application.
 
-use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::limits::DEVICES_MAX;
-use node::{Clock as _, SystemClock};
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
-use tests::{
-    Cluster, ClusterOptions, ExternalClient, PASSWORD, expect_problem, http, with_timeout,
-};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tests::token_issuer::{KEY_FILE, claims, key_set, sign_token};
+use tests::{Cluster, ExternalClient, PASSWORD, cluster_test, holds_after, now_ms};
 
 /// How long a node may still accept a session after it has ended.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
-const ISSUER: &str = "https://app.example";
-
-fn key_pair(seed: u8) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("32 bytes")
-}
-
-fn key_set(seed: u8) -> String {
-    let x = URL_SAFE_NO_PAD.encode(key_pair(seed).public_key());
-    json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": "app", "x": x }] }).to_string()
-}
+/// A node reads the key file every 5 s.
+const KEY_RELOAD_DELAY: Duration = Duration::from_secs(6);
 
 fn now_seconds() -> u64 {
-    SystemClock.now().0 / 1000
-}
-
-fn sign_token(seed: u8, claims: &Value) -> String {
-    let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-    let signed = format!("{}.{}", encode(&json!({ "alg": "EdDSA", "kid": "app" })), encode(claims));
-    let signature = key_pair(seed).sign(signed.as_bytes());
-    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
-}
-
-fn claims(user: &str, device: &str) -> Value {
-    let now = now_seconds();
-    json!({
-        "iss": ISSUER, "aud": "synod", "sub": user, "device": device,
-        "iat": now, "nbf": now - 5, "exp": now + 600,
-    })
+    now_ms() / 1000
 }
 
 /// Returns a client for `node` that authenticates with an externally issued token.
@@ -59,23 +25,9 @@ fn client_with_token(cluster: &Cluster, node: u64, user: &str, token: &str) -> E
     ExternalClient::from_session(cluster.plain_address(node), &session)
 }
 
-async fn start_cluster_with_issuer() -> Cluster {
-    let mut cluster = Cluster::prepare(ClusterOptions::default());
-    for node in 1..=3 {
-        let node_dir = cluster.node_dir(node);
-        std::fs::write(node_dir.join("app.json"), key_set(1)).expect("the directory is writable");
-    }
-    let extra_config = format!(
-        "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"app.json\"\n"
-    );
-    cluster.edit_configs(|text| text + &extra_config);
-    cluster.start_all().await;
-    cluster
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn external_token_creates_the_user_on_first_use() {
-    let cluster = start_cluster_with_issuer().await;
+    let cluster = Cluster::builder().start_with_issuers(&["app"]).await;
     let alice = sign_token(1, &claims("app-alice", "phone"));
     let bob = sign_token(1, &claims("app-bob", "phone"));
     // Each user is created on first use: alice by a chat connection, bob by a REST request.
@@ -89,7 +41,7 @@ async fn external_token_creates_the_user_on_first_use() {
     // A later token with the same device name maps to the same device, so nothing is delivered
     // twice.
     let later = sign_token(1, &claims("app-bob", "phone"));
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = client_with_token(&cluster, node, "app-bob", &later);
         let sessions = via_node.request_ok("GET", "/v1/sessions", None).await;
         let sessions = sessions["sessions"].as_array().expect("a list").clone();
@@ -100,19 +52,16 @@ async fn external_token_creates_the_user_on_first_use() {
         );
     }
     // The user has no password.
-    let login = json!({ "userId": "app-bob", "password": "" }).to_string();
-    let guess = json!({ "userId": "app-bob", "password": PASSWORD }).to_string();
+    let login = json!({ "userId": "app-bob", "password": "" });
+    let guess = json!({ "userId": "app-bob", "password": PASSWORD });
     for (body, status) in [(login, 400), (guess, 401)] {
-        let node = cluster.plain_address(1);
-        let response = http::request(node, "POST", "/v1/sessions", None, &body).await;
-        assert_eq!(response.expect("the node responds").status, status);
+        assert_eq!(cluster.api(1).call("POST /v1/sessions", body).await.0, status);
     }
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn signed_out_device_cannot_reuse_an_older_token() {
-    let cluster = start_cluster_with_issuer().await;
+    let cluster = Cluster::builder().start_with_issuers(&["app"]).await;
     let mut old_claims = claims("app-carol", "phone");
     old_claims["iat"] = json!(now_seconds() - 30);
     let phone = client_with_token(&cluster, 1, "app-carol", &sign_token(1, &old_claims));
@@ -129,13 +78,13 @@ async fn signed_out_device_cannot_reuse_an_older_token() {
     assert_eq!(laptop.request_json("DELETE", &path, None).await.0, 204);
     let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
     assert_eq!(error["code"], "session_ended", "{error}");
-    with_timeout(async {
-        for node in 1..=3 {
+    holds_after(REVOCATION_TIMEOUT, "every node refuses the token", async || {
+        let mut all_refuse = true;
+        for node in cluster.node_ids() {
             let via_node = phone.via(cluster.plain_address(node));
-            while via_node.request_json("GET", "/v1/conversations", None).await.0 != 401 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            all_refuse &= via_node.request("GET", "/v1/conversations", None).await.status == 401;
         }
+        all_refuse
     })
     .await;
     let (status, error) = phone.request_err("GET", "/v1/conversations", None).await;
@@ -147,12 +96,11 @@ async fn signed_out_device_cannot_reuse_an_older_token() {
     client_with_token(&cluster, 3, "app-carol", &sign_token(1, &new_claims))
         .request_ok("GET", "/v1/conversations", None)
         .await;
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn external_device_over_the_limit_replaces_the_oldest() {
-    let cluster = start_cluster_with_issuer().await;
+    let cluster = Cluster::builder().start_with_issuers(&["app"]).await;
     let device = |node: u64, n: usize| {
         let token = sign_token(1, &claims("app-fay", &format!("device {n}")));
         client_with_token(&cluster, node, "app-fay", &token)
@@ -165,12 +113,11 @@ async fn external_device_over_the_limit_replaces_the_oldest() {
     let sessions = list["sessions"].as_array().expect("a list");
     assert_eq!((sessions.len(), &sessions[0]["deviceName"]), (DEVICES_MAX, &json!("device 2")));
     device(3, 1).request_ok("GET", "/v1/conversations", None).await;
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_tokens_are_refused_and_the_key_file_is_reloaded() {
-    let cluster = start_cluster_with_issuer().await;
+    let cluster = Cluster::builder().start_with_issuers(&["app"]).await;
     let valid = claims("app-dora", "phone");
     let with_claim = |claim: &str, value: Value| {
         let mut claims = valid.clone();
@@ -186,146 +133,21 @@ async fn invalid_tokens_are_refused_and_the_key_file_is_reloaded() {
         sign_token(1, &with_claim("sub", json!(".."))),
     ];
     for (index, token) in invalid_tokens.iter().enumerate() {
-        let node = cluster.plain_address(1 + index as u64 % 3);
-        let response = http::request(node, "GET", "/v1/conversations", Some(token), "").await;
-        let response = response.expect("the node responds");
-        let error = expect_problem(&response);
-        assert_eq!((response.status, &error["code"]), (401, &json!("unauthenticated")), "{index}");
+        let client = client_with_token(&cluster, 1 + index as u64 % 3, "app-dora", token);
+        let (status, error) = client.request_err("GET", "/v1/conversations", None).await;
+        assert_eq!((status, &error["code"]), (401, &json!("unauthenticated")), "{index}");
     }
     // None of these tokens created a user.
-    let other = ExternalClient::register(cluster.plain_address(1), "app-watcher").await;
+    let other = cluster.create_user(1, "app-watcher").await;
     let (status, _) = other.request_err("GET", "/v1/users/app-dora", None).await;
     assert_eq!(status, 404);
     // The application rotates its keys.
-    std::fs::write(cluster.node_dir(2).join("app.json"), key_set(2))
+    std::fs::write(cluster.node_dir(2).join(KEY_FILE), key_set(2, None))
         .expect("the directory is writable");
     let via_node = client_with_token(&cluster, 2, "app-dora", &sign_token(2, &valid));
-    with_timeout(async {
-        while via_node.request_json("GET", "/v1/conversations", None).await.0 != 200 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+    let is_accepted =
+        async || via_node.request("GET", "/v1/conversations", None).await.status == 200;
+    holds_after(KEY_RELOAD_DELAY, "the new key is accepted", is_accepted).await;
     let old = client_with_token(&cluster, 2, "app-dora", &sign_token(1, &valid));
     assert_eq!(old.request_err("GET", "/v1/conversations", None).await.0, 401);
-    cluster.stop().await;
-}
-
-/// The state of a mock JWKS server: the seed of the key that it serves (0 makes it return 503), and
-/// a request counter.
-#[derive(Default)]
-struct KeyServer {
-    seed: AtomicU8,
-    requests: AtomicUsize,
-}
-
-/// Starts the JWKS server over TLS, using a node's certificate, which is valid for this host.
-async fn serve_keys(node_dir: &Path) -> (Arc<KeyServer>, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
-    let server = Arc::new(KeyServer { seed: AtomicU8::new(1), requests: AtomicUsize::new(0) });
-    let acceptor = tests::tls::acceptor(node_dir, &[]);
-    let state = Arc::clone(&server);
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let Ok(mut stream) = acceptor.accept(stream).await else { continue };
-            let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await;
-            state.requests.fetch_add(1, Ordering::Relaxed);
-            let (status, body) = match state.seed.load(Ordering::Relaxed) {
-                0 => (503, String::new()),
-                seed => (200, key_set(seed).replace("\"app\"", &format!("\"key{seed}\""))),
-            };
-            let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n", body.len());
-            let _ = stream.write_all(format!("{head}{body}").as_bytes()).await;
-            let _ = stream.shutdown().await;
-        }
-    });
-    (server, address)
-}
-
-/// Like [`sign_token`], but with the key id that the JWKS server uses for `seed`.
-fn sign_token_with_key_id(seed: u8, claims: &Value) -> String {
-    let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-    let header = json!({ "alg": "EdDSA", "kid": format!("key{seed}") });
-    let signed = format!("{}.{}", encode(&header), encode(claims));
-    let signature = key_pair(seed).sign(signed.as_bytes());
-    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jwks_url_is_refetched_on_rotation_and_cached_during_an_outage() {
-    let mut cluster =
-        Cluster::prepare(ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() });
-    let node_dir = cluster.node_dir(1);
-    let (server, address) = serve_keys(&node_dir).await;
-    let extra = format!(
-        "[auth]\nca_file = \"../ca.pem\"\n[[auth.issuers]]\nissuer = \"{ISSUER}\"\n\
-         audience = \"synod\"\nkeys_url = \"https://{address}/keys.json\"\n"
-    );
-    cluster.edit_configs(|text| text + &extra);
-    cluster.start_node(1);
-    cluster.wait_ready(1).await;
-    let status = async |seed: u8, user: &str| {
-        let token = sign_token_with_key_id(seed, &claims(user, "phone"));
-        client_with_token(&cluster, 1, user, &token)
-            .request_json("GET", "/v1/conversations", None)
-            .await
-            .0
-    };
-    assert_eq!(status(1, "url-anna").await, 200);
-    assert_eq!(status(2, "url-anna").await, 401, "the key is not published yet");
-    // The application rotates its key. The node refetches the keys when it sees the unknown key id.
-    server.seed.store(2, Ordering::Relaxed);
-    with_timeout(async {
-        while status(2, "url-anna").await != 200 {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    })
-    .await;
-    assert_eq!(status(1, "url-anna").await, 401, "the old key is no longer valid");
-    server.seed.store(0, Ordering::Relaxed);
-    let requests = server.requests.load(Ordering::Relaxed);
-    for _ in 0..50 {
-        assert_eq!(status(3, "url-anna").await, 401);
-    }
-    let extra = server.requests.load(Ordering::Relaxed) - requests;
-    assert!(extra <= 2, "unknown key ids caused {extra} fetches");
-    assert_eq!(status(2, "url-ben").await, 200, "the last fetched keys remain valid");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_reports_ready_only_once_it_accepts_clients() {
-    let mut cluster =
-        Cluster::prepare(ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() });
-    // Make the key file a FIFO with no writer, so that the node blocks on it during startup.
-    let keys = cluster.node_dir(1).join("keys.json");
-    let status = std::process::Command::new("mkfifo").arg(&keys).status().expect("coreutils");
-    assert!(status.success(), "mkfifo failed: {status}");
-    let extra_config = format!(
-        "[[auth.issuers]]\nissuer = \"{ISSUER}\"\naudience = \"synod\"\nkeys = \"keys.json\"\n"
-    );
-    cluster.edit_configs(|text| text + &extra_config);
-    cluster.start_node(1);
-    let readiness = async || {
-        let response =
-            http::request(cluster.operations_address(1), "GET", "/readyz", None, "").await;
-        response.map(|response| (response.status, response.json()["reasons"].clone()))
-    };
-    with_timeout(async {
-        while readiness().await != Some((503, json!(["clients are not served yet"]))) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
-    assert!(
-        TcpStream::connect(cluster.plain_address(1)).await.is_err(),
-        "the node does not listen yet"
-    );
-    with_timeout(tokio::fs::write(&keys, key_set(1))).await.expect("the node reads it");
-    cluster.wait_ready(1).await;
-    for address in [cluster.plain_address(1), cluster.client_address(1)] {
-        TcpStream::connect(address).await.expect("a ready node accepts connections");
-    }
-    cluster.stop().await;
 }

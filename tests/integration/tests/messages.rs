@@ -4,22 +4,14 @@
 use std::time::Duration;
 
 use chat::limits::ATTACHMENTS_MAX;
-use prost::Message as _;
-use proto::frames::{
-    ClientFrame, MessageBody, Send, ServerFrame, client_frame, send, sent, server_frame,
-};
 use serde_json::{Value, json};
-use tests::{ExternalClient, SharedCluster, payload_items, with_timeout};
-use tokio::time::Instant;
-use transport::{ClientTls, Encoding};
+use tests::{Cluster, ExternalClient, advance, cluster_test, payload_items};
 
 /// How long the node waits for a client to authenticate.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the node to close a connection with an invalid first frame; shorter than
 /// [`AUTH_TIMEOUT`].
 const REJECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Extra time in case the test machine stalls.
-const STALL_ALLOWANCE: Duration = Duration::from_secs(10);
 
 /// Asserts every field of the acknowledgement of a stored message.
 fn assert_stored(response: &Value, sequence: u64) {
@@ -41,9 +33,9 @@ fn assert_stored(response: &Value, sequence: u64) {
     assert!(response["error"].is_null(), "{response}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn token_can_be_sent_in_the_first_frame_instead_of_a_header() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let client = cluster.create_user(1, "headerless").await;
     for (node, query) in [(1, ""), (2, "?encoding=text"), (3, "?encoding=text&v=1")] {
         let mut chat =
@@ -65,95 +57,23 @@ async fn token_can_be_sent_in_the_first_frame_instead_of_a_header() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unauthenticated_connection_is_closed_after_five_seconds() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let client = cluster.create_user(2, "silent").await;
-    let (mut slow, mut silent) = loop {
-        let start = Instant::now();
-        let slow = client.open_chat_unauthenticated("?encoding=text").await;
-        let silent = client.open_chat_unauthenticated("?encoding=text").await;
-        tokio::time::sleep(AUTH_TIMEOUT - Duration::from_secs(1)).await;
-        // If the machine stalled, the timeout may already have passed, so try again.
-        if start.elapsed() < AUTH_TIMEOUT - Duration::from_millis(500) {
-            break (slow, silent);
-        }
-    };
+    let mut silent = client.open_chat_unauthenticated("?encoding=text").await;
+    let mut slow = client.open_chat_unauthenticated("?encoding=text").await;
+    advance(AUTH_TIMEOUT - Duration::from_secs(1)).await;
     slow.send_raw(&json!({ "token": client.token }).to_string()).await;
     slow.expect_welcome().await;
-    let (error, _) = silent.wait_for_close(Duration::from_secs(1) + STALL_ALLOWANCE).await;
+    let (error, _) = silent.wait_for_close(Duration::from_secs(2)).await;
     assert_eq!(error["code"], "unauthenticated", "{error}");
     slow.send_text_ok("silent", "m1", "in time").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn chat_works_over_an_http_2_websocket() {
-    let cluster = SharedCluster::acquire().await;
-    let client = cluster.create_user(1, "modern").await;
-    let peer = cluster.create_user(2, "modern-peer").await;
-    let mut peer_chat = peer.open_chat().await;
-    let mut chat = client.open_chat_http_2(cluster.client_address(3), &cluster.ca_pem()).await;
-    let response = chat.send_text_ok("modern-peer", "m1", "over one stream").await;
-    assert_stored(&response, 1);
-    let received = peer_chat.next_messages(1).await;
-    assert_eq!(received[0]["canonicalId"], response["canonicalId"]);
-    peer_chat.send_text_ok("modern", "m2", "and back").await;
-    assert_eq!(chat.next_messages(1).await[0]["messageText"], "and back");
-    chat.close().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn binary_and_json_clients_share_a_conversation() {
-    let cluster = SharedCluster::acquire().await;
-    let native = cluster.create_user(1, "native").await;
-    let peer = cluster.create_user(2, "native-peer").await;
-    let mut peer_chat = peer.open_chat().await;
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
-    let address = cluster.client_address(1);
-    let dialled = transport::dial::websocket(&tls, address, Encoding::Binary, Some(&native.token));
-    let mut conn = dialled.await.expect("the connection opens");
-    let body = MessageBody { text: "in frames".to_owned(), ..MessageBody::default() };
-    let to = Some(send::To::Receiver("native-peer".to_owned()));
-    let message = Send {
-        tag: 7,
-        to,
-        order: 1,
-        predecessor: None,
-        message_id: "m1".to_owned(),
-        body: Some(body),
-    };
-    let frame = ClientFrame { frame: Some(client_frame::Frame::Send(message)) };
-    conn.writer
-        .send(&mut [frame.encode_to_vec().into()].into())
-        .await
-        .expect("the connection is open");
-    let stored = with_timeout(async {
-        loop {
-            let frame = conn
-                .reader
-                .next()
-                .await
-                .expect("the read succeeds")
-                .expect("the connection is open");
-            let frame = ServerFrame::decode(frame).expect("a valid server frame");
-            if let Some(server_frame::Frame::Sent(sent)) = frame.frame {
-                break sent;
-            }
-        }
-    });
-    let stored = stored.await;
-    assert_eq!(stored.tag, 7);
-    assert!(matches!(stored.result, Some(sent::Result::Stored(ack)) if ack.seq == 1), "{stored:?}");
-    let received = peer_chat.next_messages(1).await;
-    assert_eq!(
-        (&received[0]["messageText"], &received[0]["senderId"]),
-        (&json!("in frames"), &json!("native"))
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn ack_echoes_the_ids_and_the_recipient_gets_all_fields() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "ent-anna").await;
     let ben = cluster.create_user(2, "ent-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -210,9 +130,9 @@ async fn ack_echoes_the_ids_and_the_recipient_gets_all_fields() {
     assert_eq!(ben_chat.next_messages(1).await[0]["senderId"], "ent-anna");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn each_message_in_a_frame_gets_its_own_response() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(3, "many-anna").await;
     let ben = cluster.create_user(2, "many-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -245,9 +165,9 @@ async fn each_message_in_a_frame_gets_its_own_response() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn large_frames_and_json_in_binary_frames_are_accepted() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "long-anna").await;
     cluster.create_user(2, "long-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -262,9 +182,9 @@ async fn large_frames_and_json_in_binary_frames_are_accepted() {
     assert_stored(&anna_chat.wait_for_item(|item| item["messageId"] == "m6").await, 6);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn order_numbers_cannot_be_skipped_or_reused() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "ord-anna").await;
     cluster.create_user(2, "ord-ben").await;
     let mut chat = anna.open_chat().await;
@@ -312,9 +232,9 @@ async fn order_numbers_cannot_be_skipped_or_reused() {
     assert_eq!(second.send_ok(ordered("m1", 1, "one")).await["sequence"], json!(6));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn retries_are_deduplicated_by_message_id_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "once-anna").await;
     let ben = cluster.create_user(2, "once-ben").await;
     let mut ben_chat = ben.open_chat().await;
@@ -357,9 +277,9 @@ async fn retries_are_deduplicated_by_message_id_on_every_node() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_and_conflicting_fields_are_refused_with_the_field_name() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(2, "wrong-anna").await;
     cluster.create_user(2, "wrong-ben").await;
     let mut chat = anna.open_chat().await;
@@ -422,9 +342,9 @@ async fn invalid_and_conflicting_fields_are_refused_with_the_field_name() {
     assert_stored(&chat.send_text_ok("wrong-ben", "good", "at last").await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn attachments_per_message_are_limited() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut chat = cluster.create_user(1, "album").await.open_chat().await;
     let with_attachments = |count: usize| {
         let uris: Vec<String> = (0..count).map(|n| format!("https://example.org/{n}")).collect();
@@ -436,9 +356,9 @@ async fn attachments_per_message_are_limited() {
     assert_eq!(chat.send_ok(with_attachments(ATTACHMENTS_MAX)).await["sequence"], json!(1));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn concurrent_senders_produce_one_order_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     const MESSAGES_PER_DEVICE: usize = 25;
     let anna = cluster.create_user(1, "same-anna").await;
     let ben = cluster.create_user(2, "same-ben").await;
@@ -490,9 +410,9 @@ async fn concurrent_senders_produce_one_order_on_every_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn message_to_self_reaches_the_users_other_devices() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let me = cluster.create_user(1, "self").await;
     let mut phone = me.new_device("phone").await.via(cluster.plain_address(2)).open_chat().await;
     let mut chat = me.open_chat().await;

@@ -1,16 +1,16 @@
 //! Tests of assets and backups in an object store, against a real S3 server.
 //!
-//! `cargo xtask s3` installs a server and runs these tests. Plain `cargo test` skips them, so that
-//! it needs only Rust.
+//! `cargo xtask s3` installs a server, builds `synod` and runs these tests. Plain `cargo test` skips
+//! them, so that it needs only Rust.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use node::backup::{self, RestoreSource};
 use serde_json::json;
-use tests::http::{self, HttpResponse};
-use tests::{Cluster, ClusterOptions, ExternalClient, expect_problem, ports::free, with_timeout};
+use tests::backups::{backup_status, start_backup};
+use tests::http::HttpResponse;
+use tests::{Cluster, RestClient, expect_problem, ports::free, wait_until};
 
 /// More than one part of a multipart upload, and not a multiple of the part size.
 const ASSET_BYTES: usize = (17 << 20) + 5;
@@ -34,40 +34,32 @@ async fn start_s3_server(address: SocketAddr) -> S3Server {
     command.args(["-H", &host, "-p", &port]).stdout(Stdio::null()).stderr(Stdio::null());
     let server = S3Server(command.spawn().expect("the server starts"));
     let create_bucket = async || {
-        let created = http::request_raw(address, ("PUT", "/bucket"), &[], b"").await;
+        let created = RestClient::new(address).try_send("PUT /bucket", &[], b"").await;
         created.is_some_and(|response| response.status == 200)
     };
-    with_timeout(async {
-        while !create_bucket().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+    wait_until("the bucket is created", create_bucket).await;
     server
 }
 
 async fn start_cluster(address: SocketAddr) -> Cluster {
-    let mut cluster = Cluster::prepare(ClusterOptions::default());
-    for node in 1..=3 {
-        let node_dir = cluster.node_dir(node);
-        let credentials = "aws_access_key_id = \"key\"\naws_secret_access_key = \"secret\"\n";
-        std::fs::write(node_dir.join("s3.toml"), credentials).expect("writable");
-    }
     let extra_config = format!(
         "[assets]\nstore = \"s3://bucket/some/folder\"\n[object_store]\nendpoint = \"http://{address}\"\n\
          allow_plain = true\ncredentials = \"s3.toml\"\n\
          [backup]\nevery_seconds = 0\ncopy_to = \"s3://bucket/safe\"\n"
     );
-    cluster.edit_configs(|text| text + &extra_config);
+    let mut cluster = Cluster::builder().nodes(3).config(&extra_config).prepare();
+    for node in 1..=3 {
+        let node_dir = cluster.node_dir(node);
+        let credentials = "aws_access_key_id = \"key\"\naws_secret_access_key = \"secret\"\n";
+        std::fs::write(node_dir.join("s3.toml"), credentials).expect("writable");
+    }
     cluster.start_all().await;
     cluster
 }
 
 /// Sends a GET request with `query` to the bucket and returns the XML response.
 async fn query_bucket(address: SocketAddr, query: &str) -> String {
-    let path = format!("/bucket?{query}");
-    let response =
-        http::request_raw(address, ("GET", &path), &[], b"").await.expect("the S3 server responds");
+    let response = RestClient::new(address).send(&format!("GET /bucket?{query}"), &[], b"").await;
     String::from_utf8(response.body).expect("XML")
 }
 
@@ -82,7 +74,7 @@ async fn assets_are_stored_in_the_bucket_and_served_by_every_node() {
     let address = free();
     let server = start_s3_server(address).await;
     let cluster = start_cluster(address).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
+    let anna = cluster.create_user(1, "anna").await;
     let content: Vec<u8> =
         (0..ASSET_BYTES).map(|offset| u8::try_from(offset * 7 % 251).expect("small")).collect();
     let uri = anna.upload("application/octet-stream", &content).await;
@@ -114,23 +106,14 @@ async fn assets_are_stored_in_the_bucket_and_served_by_every_node() {
     let uri = anna.upload("application/octet-stream", b"more").await;
     let response = anna.request_raw("GET", &uri, &[], b"").await;
     assert_eq!((response.status, &response.body[..]), (200, &b"more"[..]));
-    cluster.stop().await;
 }
 
 /// Runs a backup on node 1 and returns its error, if it failed.
 async fn back_up(cluster: &Cluster) -> Option<String> {
-    let (status, started) = cluster.operations_request(1, "POST", "/backup", None).await;
-    assert_eq!(status, 202, "{started}");
-    with_timeout(async {
-        loop {
-            let (_, backups) = cluster.operations_request(1, "GET", "/backups", None).await;
-            if backups["running"].is_null() {
-                return backups["failed"]["reason"].as_str().map(str::to_owned);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await
+    start_backup(cluster, 1).await;
+    let has_ended = async || backup_status(cluster, 1).await["running"].is_null();
+    wait_until("the backup ends", has_ended).await;
+    backup_status(cluster, 1).await["failed"]["reason"].as_str().map(str::to_owned)
 }
 
 /// Returns the start times of node 1's newest backup and newest copied backup, from its metrics.
@@ -148,7 +131,7 @@ async fn a_backup_is_copied_into_the_bucket_and_can_be_verified_from_there() {
     let address = free();
     let server = start_s3_server(address).await;
     let cluster = start_cluster(address).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
+    let anna = cluster.create_user(1, "anna").await;
     anna.upload("application/octet-stream", &vec![7; 1 << 20]).await;
     assert_eq!(back_up(&cluster).await, None);
     let [newest, copied] = backup_timestamps(&cluster).await;
@@ -177,7 +160,6 @@ async fn a_backup_is_copied_into_the_bucket_and_can_be_verified_from_there() {
         newest_after != newest && copied_after == copied,
         "the backup at {newest_after} was not copied"
     );
-    cluster.stop().await;
 }
 
 /// Returns the files under `dir` whose names start with `prefix`.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::{ChatConnection, Cluster, ClusterOptions, ExternalClient, SharedCluster};
+use tests::{ChatConnection, Cluster, ExternalClient, advance, cluster_test};
 
 async fn make_contacts(client: &ExternalClient, other: &str) {
     let mut chat = client.open_chat().await;
@@ -21,9 +21,9 @@ async fn expect_presence(chat: &mut ChatConnection, user: &str) -> (bool, Value)
     (updates[0]["online"].as_bool().expect("a flag"), updates[0]["lastSeen"].clone())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn contacts_can_be_watched_on_any_node_and_others_are_refused() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "wat-anna").await;
     let ben = cluster.create_user(2, "wat-ben").await;
     cluster.create_user(3, "wat-cara").await;
@@ -45,7 +45,7 @@ async fn contacts_can_be_watched_on_any_node_and_others_are_refused() {
             "the error does not reveal whether the user exists"
         );
     }
-    for node in [2, 3, 1] {
+    for node in cluster.node_ids().rev() {
         let ben_chat = ben.via(cluster.plain_address(node)).open_chat().await;
         assert!(expect_presence(&mut anna_chat, "wat-ben").await.0, "on node {node}");
         ben_chat.close().await;
@@ -63,9 +63,9 @@ async fn contacts_can_be_watched_on_any_node_and_others_are_refused() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn watch_ends_with_the_last_shared_conversation() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "end-anna").await;
     let ben = cluster.create_user(2, "end-ben").await;
     let body = json!({ "groupId": "end-group", "members": ["end-ben"] });
@@ -89,12 +89,12 @@ async fn watch_ends_with_the_last_shared_conversation() {
     drop(anna_chat);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn stopping_a_node_takes_only_its_own_users_offline() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "los-anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(2), "los-ben").await;
-    let cara = ExternalClient::register(cluster.plain_address(3), "los-cara").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "los-anna").await;
+    let ben = cluster.create_user(2, "los-ben").await;
+    let cara = cluster.create_user(3, "los-cara").await;
     make_contacts(&ben, "los-anna").await;
     make_contacts(&cara, "los-anna").await;
     let mut anna_chat = anna.open_chat().await;
@@ -117,32 +117,26 @@ async fn stopping_a_node_takes_only_its_own_users_offline() {
     assert!(!is_online);
     let presence = anna.request_ok("GET", "/v1/presence/los-ben", None).await;
     assert_eq!(presence["online"], json!(false));
-    tokio::time::timeout(Duration::from_secs(30), cluster.stop())
+    tokio::time::timeout(Duration::from_secs(30), cluster.stop_all())
         .await
         .expect("the cluster stops in time");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn user_stays_online_while_their_node_is_briefly_unreachable() {
-    let cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(2), "ben").await;
+    let cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "anna").await;
+    let ben = cluster.create_user(2, "ben").await;
     make_contacts(&ben, "anna").await;
     let _ben_chat = ben.open_chat().await;
     assert_eq!(anna.request_ok("GET", "/v1/presence/ben", None).await["online"], true);
 
-    let partitioned_at = tokio::time::Instant::now();
     cluster.partition(1, &[2]).await;
-    let query = async {
-        let presence = anna.request_ok("GET", "/v1/presence/ben", None).await;
-        (presence, partitioned_at.elapsed())
-    };
+    let query = anna.request_ok("GET", "/v1/presence/ben", None);
     let heal = async {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        advance(Duration::from_secs(1)).await;
         cluster.partition(1, &[]).await;
     };
-    let ((presence, elapsed), ()) = tokio::join!(query, heal);
-    // On a stalled machine the partition can outlast the grace period, and offline is then correct.
-    assert!(presence["online"] == true || elapsed > Duration::from_secs(3), "{presence}");
-    cluster.stop().await;
+    let (presence, ()) = tokio::join!(query, heal);
+    assert_eq!(presence["online"], true, "{presence}");
 }

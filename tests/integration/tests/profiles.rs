@@ -1,13 +1,15 @@
 //! Tests of avatars and of finding users, across nodes.
 
 use serde_json::{Value, json};
-use tests::{ExternalClient, PASSWORD, SharedCluster, expect_problem, http, with_timeout};
+use tests::{Cluster, ExternalClient, PASSWORD, cluster_test, expect_problem, holds_after};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+use crate::status::UPDATE_DELAY;
+
+#[cluster_test]
 async fn avatar_is_served_safely_by_every_node_until_its_user_is_deleted() {
     const OWN: &str = "/v1/users/me/avatar";
     const ANNAS: &str = "/v1/users/avatar-anna/avatar";
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "avatar-anna").await;
     let ben = cluster.create_user(2, "avatar-ben").await;
     let mut image = b"\x89PNG\r\n\x1a\n".to_vec();
@@ -51,9 +53,9 @@ async fn found_ids(client: &ExternalClient, query: &str) -> Vec<Value> {
     users.iter().map(|profile| profile["userId"].clone()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn users_are_found_by_name_on_every_node_once_the_setting_allows_it() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "people-anna").await;
     let ben = cluster.create_user(2, "People-Ben").await;
     let name = json!({ "displayName": "Ben Quéxton" });
@@ -61,19 +63,13 @@ async fn users_are_found_by_name_on_every_node_once_the_setting_allows_it() {
     assert_eq!(found_ids(&anna, "People-Ben").await, ["People-Ben"]);
     assert!(found_ids(&anna, "people-").await.is_empty());
 
-    // No other test of the shared cluster depends on this setting.
-    let operator = cluster.create_operator("people").await;
-    let on = json!({ "user_search": true });
-    let address = cluster.plain_address(1);
-    let path = "/v1/cluster/settings";
-    let changed =
-        http::json_until_available(address, "PATCH", path, Some(&operator), Some(&on)).await;
-    assert_eq!(changed.0, 200, "{}", changed.1);
+    let operator = cluster.operator().await;
+    operator.ok("PATCH /v1/cluster/settings", json!({ "user_search": true })).await;
     for node in cluster.node_ids() {
         let anna = anna.via(cluster.plain_address(node));
-        with_timeout(async {
-            while found_ids(&anna, "QUEX").await != ["People-Ben"] {}
-            while found_ids(&anna, "people-").await != ["People-Ben", "people-anna"] {}
+        holds_after(UPDATE_DELAY, "the node finds users by name", async || {
+            found_ids(&anna, "QUEX").await == ["People-Ben"]
+                && found_ids(&anna, "people-").await == ["People-Ben", "people-anna"]
         })
         .await;
     }

@@ -1,16 +1,14 @@
 //! Tests of resume tokens. One token covers all conversations, and a connection that presents it on
 //! any node receives the same as one without it.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tests::{Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items, with_timeout};
-use tokio::time::Instant;
+use tests::{Cluster, cluster_test, payload_items, with_timeout};
 
-/// Conversations of the user whose reconnects are timed; more than a node treats as recent.
+use crate::status::assert_becomes;
+
+/// Conversations of the user who reconnects; more than a node treats as recent.
 const CONVERSATIONS: usize = 80;
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of reconnects over which the median is taken.
+/// Number of reconnects with a token, and of those without one.
 const RECONNECTS: usize = 5;
 
 fn sorted_texts(frames: &[Value]) -> Vec<String> {
@@ -21,9 +19,9 @@ fn sorted_texts(frames: &[Value]) -> Vec<String> {
     texts
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resume_delivers_missed_and_unconfirmed_messages_on_any_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "rsm-ben").await;
     let mut peers = Vec::new();
     for (node, name) in [(1, "rsm-anna"), (2, "rsm-cara"), (3, "rsm-dora")] {
@@ -43,7 +41,7 @@ async fn resume_delivers_missed_and_unconfirmed_messages_on_any_node() {
     assert_eq!(status, 403);
     ben_chat.close().await;
     let mut token = ben.resume_chat("").await.next_resume_token().await.0;
-    for (round, node) in [2, 3, 1, 2].into_iter().enumerate() {
+    for (round, node) in [2, 3, 4, 5, 1, 2].into_iter().enumerate() {
         let text = format!("d{round}");
         peers[2].send_text_ok("rsm-ben", &text, &text).await;
         let mut ben_chat = ben.via(cluster.plain_address(node)).resume_chat(&token).await;
@@ -65,9 +63,9 @@ async fn resume_delivers_missed_and_unconfirmed_messages_on_any_node() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resume_delivers_missed_status_updates_on_any_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "wht-anna").await;
     let ben = cluster.create_user(2, "wht-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -83,15 +81,8 @@ async fn resume_delivers_missed_status_updates_on_any_node() {
     let (token, _) = anna_chat.next_resume_token().await;
     anna_chat.close().await;
     ben_chat.confirm(&stored[2], "read").await;
-    let path =
-        format!("/v1/messages/{}", stored[2]["canonicalId"].as_str().expect("a canonical id"));
-    with_timeout(async {
-        while anna.request_ok("GET", &path, None).await["read"] != true {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    })
-    .await;
-    for node in [2, 3, 1] {
+    assert_becomes(&anna, &stored[2], "read").await;
+    for node in cluster.node_ids().rev() {
         let mut anna_chat = anna.via(cluster.plain_address(node)).resume_chat(&token).await;
         assert!(!anna_chat.was_reset(), "node {node} accepts the token");
         let mut updates = Vec::new();
@@ -105,7 +96,7 @@ async fn resume_delivers_missed_status_updates_on_any_node() {
         anna_chat.close().await;
     }
     // Without a token, the client gets the statuses of its newest messages, but not their text.
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let mut anna_chat = anna.via(cluster.plain_address(node)).open_chat().await;
         let mut updates = Vec::new();
         with_timeout(async {
@@ -119,16 +110,16 @@ async fn resume_delivers_missed_status_updates_on_any_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn client_without_a_token_learns_the_status_of_messages_far_behind_the_newest() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "far-anna").await;
     let ben = cluster.create_user(2, "far-ben").await;
     let mut anna_chat = anna.open_chat().await;
     let mut ben_chat = ben.open_chat().await;
     anna_chat.send_text_ok("far-ben", "read", "read").await;
     let read_up_to = ben_chat.send_text_ok("far-anna", "reply", "reply").await;
-    anna_chat.send_text_ok("far-ben", "delivered", "delivered").await;
+    let delivered = anna_chat.send_text_ok("far-ben", "delivered", "delivered").await;
     let mut delivered_up_to = Value::Null;
     for number in 0..40 {
         delivered_up_to = ben_chat.send_text_ok("far-anna", &format!("b{number}"), "more").await;
@@ -139,14 +130,7 @@ async fn client_without_a_token_learns_the_status_of_messages_far_behind_the_new
     anna_chat.close().await;
     ben_chat.confirm(&read_up_to, "read").await;
     ben_chat.confirm(&delivered_up_to, "delivered").await;
-    let id = delivered_up_to["conversationId"].as_str().expect("a conversation id");
-    with_timeout(async {
-        let path = format!("/v1/messages/{id}-3");
-        while anna.request_ok("GET", &path, None).await["delivered"] != true {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    })
-    .await;
+    assert_becomes(&anna, &delivered, "delivered").await;
     let mut anna_chat = anna.open_chat().await;
     let mut updates = Vec::new();
     while updates.len() < 2 {
@@ -167,9 +151,9 @@ fn read_message_ids(updates: &[Value]) -> Vec<&str> {
     updates.iter().map(|item| item["messageId"].as_str().expect("an id")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn unusable_resume_token_causes_a_reset_and_a_full_catch_up() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "rst-anna").await;
     let ben = cluster.create_user(2, "rst-ben").await;
     // Ben never confirms this message.
@@ -188,11 +172,11 @@ async fn unusable_resume_token_causes_a_reset_and_a_full_catch_up() {
     assert!(other.resume_chat(&token).await.was_reset(), "the token belongs to another device");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resume_token_from_a_stopping_node_works_on_another_node() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "stp-anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(3), "stp-ben").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "stp-anna").await;
+    let ben = cluster.create_user(3, "stp-ben").await;
     let mut ben_chat = ben.open_chat().await;
     let mut anna_chat = anna.open_chat().await;
     let first = anna_chat.send_text_ok("stp-ben", "m1", "m1").await;
@@ -210,43 +194,30 @@ async fn resume_token_from_a_stopping_node_works_on_another_node() {
     cluster.wait_ready(3).await;
     let mut ben_chat = ben.via(cluster.plain_address(3)).resume_chat(&go_away.0).await;
     assert_eq!(sorted_texts(&ben_chat.next_resume_token().await.1), ["m2"]);
-    cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn reconnect_without_new_messages_sends_nothing() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let ben = cluster.create_user(1, "idle-ben").await;
     for number in 0..CONVERSATIONS {
         let body = json!({ "groupId": format!("idle-{number}") });
         ben.request_ok("POST", "/v1/groups", Some(&body)).await;
     }
     let mut token = String::new();
-    let mut durations = [Vec::new(), Vec::new()];
     for number in 0..2 * RECONNECTS {
         let with_token = number % 2;
-        let start = Instant::now();
         let mut ben_chat = ben.resume_chat(["", &token][with_token]).await;
         let (next, frames) = ben_chat.next_resume_token().await;
-        durations[with_token].push(start.elapsed());
         assert!(!ben_chat.was_reset() && frames.is_empty(), "{frames:?}");
         token = next;
         ben_chat.close().await;
     }
-    // The timings are printed but not asserted, because this is a debug build on an arbitrary
-    // machine.
-    let [fresh, resumed] = durations.map(|mut samples| {
-        samples.sort();
-        samples[samples.len() / 2]
-    });
-    println!(
-        "{CONVERSATIONS} conversations, nothing new: {fresh:?} without a token, {resumed:?} with one"
-    );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn resume_token_can_be_sent_in_a_header() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut anna_chat = cluster.create_user(1, "hdr-anna").await.open_chat().await;
     let ben = cluster.create_user(2, "hdr-ben").await;
     let first = anna_chat.send_text_ok("hdr-ben", "m1", "m1").await;

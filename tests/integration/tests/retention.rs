@@ -3,15 +3,14 @@
 
 use std::time::Duration;
 
+use chat::ConversationId;
 use serde_json::{Value, json};
-use tests::{
-    ChatConnection, Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items,
-    with_timeout,
-};
+use tests::{ChatConnection, Cluster, ExternalClient, cluster_test, holds_after, payload_items};
 
 use crate::changes::message_path;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A retention period of one second, the tick of the retention worker, and time for its commands.
+const EXPIRY_DELAY: Duration = Duration::from_secs(2);
 
 async fn create_group(owner: &ExternalClient, group: &str, members: &[&str]) -> Value {
     let body = json!({ "groupId": group, "members": members, "history": "all" });
@@ -23,20 +22,17 @@ async fn send_to_group(chat: &mut ChatConnection, group: &str, id: &str) -> Valu
     chat.send_ok(item).await
 }
 
-/// Polls the history until it reports that all messages up to `seq` have expired. Returns that
-/// page.
-async fn wait_until_expired(client: &ExternalClient, name: &str, seq: u64) -> Value {
-    let page = async {
-        loop {
-            let page = client.request_ok("GET", &format!("/messages/{name}"), None).await;
-            if page["expiredUpTo"] == json!(seq) {
-                return page;
-            }
-            assert!(page["expiredUpTo"].as_u64().is_none_or(|so_far| so_far < seq), "{page}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    with_timeout(page).await
+/// Asserts that the history reports in time that all messages up to `seq` have expired. Returns
+/// that page.
+async fn assert_expires(client: &ExternalClient, name: &str, seq: u64) -> Value {
+    let mut page = Value::Null;
+    holds_after(EXPIRY_DELAY, "the messages expire", async || {
+        page = client.request_ok("GET", &format!("/messages/{name}"), None).await;
+        assert!(page["expiredUpTo"].as_u64().is_none_or(|so_far| so_far <= seq), "{page}");
+        page["expiredUpTo"] == seq
+    })
+    .await;
+    page
 }
 
 fn seqs(page: &Value) -> Vec<u64> {
@@ -51,9 +47,9 @@ fn retain_forever() -> Value {
     json!({ "days": null })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "ret-anna").await;
     let ben = cluster.create_user(2, "ret-ben").await;
     let created = create_group(&anna, "ret-group", &["ret-ben"]).await;
@@ -72,8 +68,8 @@ async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
     assert_eq!(set, json!({ "conversationId": conversation, "retention": { "seconds": 1 } }));
     let event = ben_chat.wait_for_change(|item| item["kind"] == "retention").await;
     assert_eq!((&event["by"], &event["retention"]), (&json!("ret-anna"), &json!({ "seconds": 1 })));
-    for node in 1..=3 {
-        let page = wait_until_expired(&ben.via(cluster.plain_address(node)), "ret-group", 2).await;
+    for node in cluster.node_ids() {
+        let page = assert_expires(&ben.via(cluster.plain_address(node)), "ret-group", 2).await;
         assert_eq!((seqs(&page), &page["next_after_id"]), (vec![], &Value::Null), "{page}");
     }
     anna.request_ok("PUT", path, Some(&retain_forever())).await;
@@ -86,7 +82,7 @@ async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
         json!(1),
         "a retry of an expired message is still deduplicated"
     );
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = ben.via(cluster.plain_address(node));
         let page = via_node.request_ok("GET", "/messages/ret-group", None).await;
         assert_eq!((seqs(&page), &page["expiredUpTo"]), (vec![3], &json!(2)), "{page}");
@@ -108,9 +104,9 @@ async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn requests_for_an_expired_message_return_message_expired() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "gon-anna").await;
     let ben = cluster.create_user(2, "gon-ben").await;
     let cara = cluster.create_user(3, "gon-cara").await;
@@ -125,7 +121,7 @@ async fn requests_for_an_expired_message_return_message_expired() {
     let first = send_to_group(&mut anna_chat, "gon-group", "m1").await;
     let path = "/v1/groups/gon-group/retention";
     ben.request_ok("PUT", path, Some(&retain_seconds(1))).await;
-    wait_until_expired(&anna, "gon-group", 1).await;
+    assert_expires(&anna, "gon-group", 1).await;
     ben.request_ok("PUT", path, Some(&retain_forever())).await;
     let reaction = format!("{}/reaction", message_path(&first));
     let calls = [
@@ -152,9 +148,9 @@ async fn requests_for_an_expired_message_return_message_expired() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn only_owners_can_set_retention_and_only_to_valid_values() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "ttl-anna").await;
     let ben = cluster.create_user(2, "ttl-ben").await;
     let cara = cluster.create_user(3, "ttl-cara").await;
@@ -185,33 +181,37 @@ async fn only_owners_can_set_retention_and_only_to_valid_values() {
     assert_eq!(list["conversations"][0]["retention"], week, "{list}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn expiry_works_with_a_node_down_and_catch_up_skips_expired_messages() {
-    let mut cluster = Cluster::start(ClusterOptions::default()).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "awa-anna").await;
-    let ben = ExternalClient::register(cluster.plain_address(2), "awa-ben").await;
+    let mut cluster = Cluster::start().await;
+    let anna = cluster.create_user(1, "awa-anna").await;
+    let ben = cluster.create_user(2, "awa-ben").await;
     let mut anna_chat = anna.open_chat().await;
     create_group(&anna, "awa-group", &["awa-ben"]).await;
     for number in 1..=150 {
         send_to_group(&mut anna_chat, "awa-group", &format!("m{number}")).await;
     }
     let first = send_to_group(&mut anna_chat, "awa-group", "last").await;
-    cluster.stop_node(3).await;
+    // Stop a replica of the conversation, other than the node that anna is connected to.
+    let group = "awa-group".parse().expect("a valid id");
+    let shard = cluster.shard_of(ConversationId::group(&group).slot()).await;
+    let mut replicas = shard["voters"].as_array().expect("a list").iter().filter_map(Value::as_u64);
+    let stopped = replicas.find(|node| *node != 1).expect("three replicas");
+    cluster.stop_node(stopped).await;
     let path =
         format!("/v1/conversations/{}/retention", first["conversationId"].as_str().expect("an id"));
     anna.request_ok("PUT", &path, Some(&retain_seconds(1))).await;
-    for node in 1..=2 {
-        wait_until_expired(&anna.via(cluster.plain_address(node)), "awa-group", 151).await;
+    for node in cluster.node_ids().filter(|node| *node != stopped) {
+        assert_expires(&anna.via(cluster.plain_address(node)), "awa-group", 151).await;
     }
     anna.request_ok("PUT", &path, Some(&retain_forever())).await;
     send_to_group(&mut anna_chat, "awa-group", "kept").await;
-    cluster.start_node(3);
-    cluster.wait_ready(3).await;
-    let mut ben_chat = ben.via(cluster.plain_address(3)).open_chat().await;
+    cluster.start_node(stopped);
+    cluster.wait_ready(stopped).await;
+    let mut ben_chat = ben.via(cluster.plain_address(stopped)).open_chat().await;
     let received = ben_chat.next_messages(1).await;
     assert_eq!(
         (&received[0]["messageText"], &received[0]["sequence"]),
         (&json!("secret kept"), &json!(152))
     );
-    cluster.stop().await;
 }

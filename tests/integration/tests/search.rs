@@ -2,7 +2,7 @@
 //! and include only messages that the caller may read.
 
 use serde_json::{Value, json};
-use tests::{Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items};
+use tests::{Cluster, ExternalClient, cluster_test, payload_items};
 
 fn conversation_id(message: &Value) -> &str {
     message["conversationId"].as_str().expect("a conversation id")
@@ -26,15 +26,15 @@ fn texts(page: &Value) -> Vec<String> {
     texts.collect::<Option<_>>().expect("messages have texts")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn search_reflects_sends_edits_and_deletes_immediately_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "find-anna").await;
     cluster.create_user(2, "find-ben").await;
     let mut anna_chat = anna.open_chat().await;
     let first = anna_chat.send_text_ok("find-ben", "m1", "The red fox").await;
     let second = anna_chat.send_text_ok("find-ben", "m2", "a RED hen").await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = anna.via(cluster.plain_address(node));
         assert_eq!(
             search_texts(&via_node, "red").await,
@@ -46,7 +46,7 @@ async fn search_reflects_sends_edits_and_deletes_immediately_on_every_node() {
     anna.request_ok("PATCH", &path, Some(&json!({ "messageText": "The blue fox" }))).await;
     let path = format!("/v1/messages/{}", second["canonicalId"].as_str().expect("a canonical id"));
     anna.request_ok("DELETE", &path, None).await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let via_node = anna.via(cluster.plain_address(node));
         assert_eq!(search_texts(&via_node, "red").await, Vec::<String>::new(), "node {node}");
         assert_eq!(
@@ -65,9 +65,9 @@ async fn search_reflects_sends_edits_and_deletes_immediately_on_every_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn search_returns_only_messages_that_the_user_may_read() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "see-anna").await;
     let ben = cluster.create_user(2, "see-ben").await;
     let cara = cluster.create_user(3, "see-cara").await;
@@ -103,9 +103,9 @@ async fn first_page(client: &ExternalClient, route: &str, word: &str) -> (Vec<St
     (texts(&page), page["next_before"].clone())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "leak-anna").await;
     let eve = cluster.create_user(1, "leak-eve").await;
     let body = json!({ "groupId": "leak-group", "members": [], "history": "since_join" });
@@ -150,9 +150,9 @@ async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn search_pagination_has_no_gaps_or_duplicates() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "page-anna").await;
     let mut anna_chat = anna.open_chat().await;
     for friend in ["page-ben", "page-cara"] {
@@ -175,9 +175,9 @@ async fn search_pagination_has_no_gaps_or_duplicates() {
     assert_eq!(results, expected);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_queries_are_refused() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "bad-anna").await;
     for (path, field) in [
         ("/v1/search", "q"),
@@ -193,38 +193,4 @@ async fn invalid_queries_are_refused() {
     }
     let unknown_conversation = "/v1/conversations/00000000000000000000000000000000/search?q=a";
     assert_refused(&anna, unknown_conversation, 404, "no_such_conversation").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn index_is_encrypted_and_is_built_again_after_a_restart() {
-    let options = ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() };
-    let mut cluster = Cluster::start(options).await;
-    let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
-    let mut anna_chat = anna.open_chat().await;
-    anna_chat.send_text_ok("anna", "m1", "persimmon and medlar").await;
-    for number in 2..50 {
-        anna_chat.send_text_ok("anna", &format!("m{number}"), "enough to be indexed").await;
-    }
-    assert_eq!(search_texts(&anna, "medlar").await, ["persimmon and medlar"]);
-    cluster.stop_node(1).await;
-
-    let dir = cluster.node_dir(1).join("data/search");
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(&dir).expect("the search has written its index") {
-        let subdir = entry.expect("a readable directory").path();
-        let subdir = std::fs::read_dir(subdir).expect("a directory of blobs");
-        files.extend(subdir.map(|file| file.expect("a readable directory").path()));
-    }
-    assert_eq!(files.len(), 1, "{files:?}");
-    for file in &files {
-        let bytes = std::fs::read(file).expect("a readable file");
-        for word in ["persimmon", "medlar"] {
-            let plain = bytes.windows(word.len()).any(|part| part == word.as_bytes());
-            assert!(!plain, "{word} is stored as plaintext in {}", file.display());
-        }
-    }
-    cluster.start_node(1);
-    cluster.wait_ready(1).await;
-    assert_eq!(search_texts(&anna, "medlar").await, ["persimmon and medlar"]);
-    cluster.stop().await;
 }

@@ -1,49 +1,60 @@
-//! Tests of session management on three nodes (listing, remote logout, password changes) and of
-//! user profiles.
+//! Tests of session management (listing, remote logout, password changes) and of user profiles.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::{ExternalClient, PASSWORD, SharedCluster, expect_problem, http, with_timeout};
+use tests::{
+    ChatConnection, Cluster, ExternalClient, PASSWORD, cluster_test, expect_problem, holds_after,
+};
+
+use crate::status::UPDATE_DELAY;
 
 /// How long a node may still accept a session after it has ended.
-const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn list_sessions(client: &ExternalClient) -> Vec<Value> {
     let response = client.request_ok("GET", "/v1/sessions", None).await;
     response["sessions"].as_array().expect("a list").clone()
 }
 
-/// Asserts that the session's connections close and that every node refuses it in time.
-async fn assert_session_ended(
-    cluster: &SharedCluster,
+/// Returns whether every node responds to `GET path` with `status`.
+pub(crate) async fn all_nodes_respond(
+    cluster: &Cluster,
     client: &ExternalClient,
-    conns: &mut [tests::ChatConnection],
+    path: &str,
+    status: u16,
+) -> bool {
+    for node in cluster.node_ids() {
+        if client.via(cluster.plain_address(node)).request("GET", path, None).await.status != status
+        {
+            return false;
+        }
+    }
+    true
+}
+
+/// Asserts that the session's connections close and that every node refuses it in time.
+pub(crate) async fn assert_session_ended(
+    cluster: &Cluster,
+    client: &ExternalClient,
+    conns: &mut [ChatConnection],
 ) {
     for conn in conns {
         let (error, _) = conn.wait_for_close(REVOCATION_TIMEOUT).await;
         assert_eq!(error["code"], "session_ended", "{error}");
     }
-    let all_refuse = async {
-        for node in 1..=3 {
-            let via_node = client.via(cluster.plain_address(node));
-            while via_node.request_json("GET", "/v1/conversations", None).await.0 != 401 {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        }
-    };
-    tokio::time::timeout(REVOCATION_TIMEOUT, all_refuse)
-        .await
-        .expect("every node refuses the session in time");
+    holds_after(REVOCATION_TIMEOUT, "every node refuses the session", async || {
+        all_nodes_respond(cluster, client, "/v1/conversations", 401).await
+    })
+    .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn every_node_lists_all_sessions_and_marks_the_current_one() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let first = cluster.create_user(1, "lister").await;
     let second = first.new_device("tablet").await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         for client in [&first, &second] {
             let sessions = list_sessions(&client.via(cluster.plain_address(node))).await;
             let names: Vec<_> =
@@ -60,10 +71,8 @@ async fn every_node_lists_all_sessions_and_marks_the_current_one() {
         |sessions: &[Value], index: usize| sessions[index]["lastSeen"].as_str().map(str::to_owned);
     let before = list_sessions(&first).await;
     let conn = second.via(cluster.plain_address(3)).open_chat().await;
-    with_timeout(async {
-        while last_seen(&list_sessions(&first).await, 1) == last_seen(&before, 1) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    holds_after(UPDATE_DELAY, "the connection is recorded", async || {
+        last_seen(&list_sessions(&first).await, 1) != last_seen(&before, 1)
     })
     .await;
     let after = list_sessions(&first).await;
@@ -72,14 +81,14 @@ async fn every_node_lists_all_sessions_and_marks_the_current_one() {
     conn.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn remote_logout_revokes_the_session_and_closes_its_connections() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let current = cluster.create_user(1, "remote").await;
     let lost = current.new_device("lost phone").await;
     let other_user = cluster.create_user(2, "remote-stranger").await;
     let mut conns = Vec::new();
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         conns.push(lost.via(cluster.plain_address(node)).open_chat().await);
     }
     let path = format!("/v1/sessions/{}", lost.device);
@@ -107,14 +116,13 @@ async fn remote_logout_revokes_the_session_and_closes_its_connections() {
         list_sessions(&current).await.iter().map(|session| session["deviceName"].clone()).collect();
     assert_eq!(names, ["first"]);
     let body = json!({ "refreshToken": lost.refresh });
-    let node = cluster.plain_address(3);
-    let (status, _) = http::json(node, "POST", "/v1/sessions/refresh", None, Some(&body)).await;
+    let (status, _) = cluster.api(3).call("POST /v1/sessions/refresh", body).await;
     assert_eq!(status, 401, "the refresh token is revoked too");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn password_change_ends_other_sessions_and_revokes_the_old_password() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let current = cluster.create_user(2, "changer").await;
     let other = current.new_device("elsewhere").await;
     let mut conns = [other.via(cluster.plain_address(3)).open_chat().await];
@@ -134,10 +142,8 @@ async fn password_change_ends_other_sessions_and_revokes_the_old_password() {
     assert_session_ended(&cluster, &other, &mut conns).await;
     current_conn.send_text_ok("changer", "m1", "this session goes on").await;
     for (node, password, status) in [(1, PASSWORD, 401), (2, "a better one", 201)] {
-        let login = json!({ "userId": "changer", "password": password }).to_string();
-        let node = cluster.plain_address(node);
-        let response = http::request(node, "POST", "/v1/sessions", None, &login).await;
-        let response = response.expect("the node responds");
+        let login = json!({ "userId": "changer", "password": password });
+        let response = cluster.api(node).send_json("POST /v1/sessions", login).await;
         assert_eq!(response.status, status, "{password}");
         if status == 401 {
             assert_eq!(expect_problem(&response)["code"], "wrong_credentials");
@@ -145,9 +151,9 @@ async fn password_change_ends_other_sessions_and_revokes_the_old_password() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn profile_update_is_visible_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let owner = cluster.create_user(1, "shown").await;
     let reader = cluster.create_user(2, "profile-reader").await;
     let initial = reader.request_ok("GET", "/v1/users/shown", None).await;
@@ -159,7 +165,7 @@ async fn profile_update_is_visible_on_every_node() {
             owner_via_node.request_json("PUT", "/v1/users/me/profile", Some(&profile)).await.0,
             204
         );
-        for node in 1..=3 {
+        for node in cluster.node_ids() {
             let reader_via_node = reader.via(cluster.plain_address(node));
             let profile = reader_via_node.request_ok("GET", "/v1/users/shown", None).await;
             assert_eq!(profile["displayName"], name);

@@ -1,13 +1,13 @@
 //! Smoke test of the public API with an external client against a cluster.
 
 use serde_json::json;
-use tests::{Cluster, ClusterOptions, ExternalClient};
+use tests::{Cluster, cluster_test};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn two_users_chat_across_nodes_and_every_node_has_the_history() {
-    let cluster = Cluster::start(ClusterOptions::from_env()).await;
-    let alice = ExternalClient::register(cluster.plain_address(1), "alice").await;
-    let bob = ExternalClient::register(cluster.plain_address(2), "bob").await;
+    let cluster = Cluster::start().await;
+    let alice = cluster.create_user(1, "alice").await;
+    let bob = cluster.create_user(2, "bob").await;
     let mut alice_chat = alice.open_chat().await;
     let mut bob_chat = bob.open_chat().await;
 
@@ -29,7 +29,7 @@ async fn two_users_chat_across_nodes_and_every_node_has_the_history() {
     assert_eq!(read["messageId"], "m1", "{read}");
     assert_eq!(read["delivered"], json!(true));
 
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         let history = bob.via(cluster.plain_address(node)).history("alice").await;
         assert_eq!(history.len(), 1, "node {node}");
         assert_eq!(history[0]["canonicalId"], received["canonicalId"]);

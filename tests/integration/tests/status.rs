@@ -1,22 +1,37 @@
 //! Tests of delivery and read statuses, and of presence queries.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::{ChatConnection, ExternalClient, SharedCluster, payload_items, with_timeout};
+use tests::{
+    ChatConnection, Cluster, ExternalClient, cluster_test, holds_after, now_ms, payload_items,
+    with_timeout,
+};
 
+use crate::sessions::all_nodes_respond;
+
+/// Enough for a healthy cluster to commit a write that gets no response, such as a confirmation,
+/// and to apply it on every node.
+pub(crate) const UPDATE_DELAY: Duration = Duration::from_millis(200);
 /// A user must be reported offline within this time of their last activity.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(6);
 /// One confirmation covers this many frames of `MESSAGES_PER_FRAME` messages.
 const FRAMES: u64 = 4;
 const MESSAGES_PER_FRAME: u64 = 100;
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Fetches a message with its delivery status.
 async fn fetch_message(client: &ExternalClient, message: &Value) -> Value {
     let id = message["canonicalId"].as_str().expect("a canonical id");
     client.request_ok("GET", &format!("/v1/messages/{id}"), None).await
+}
+
+/// Asserts that `flag` (`delivered` or `read`) of a message that was just confirmed becomes true.
+pub(crate) async fn assert_becomes(client: &ExternalClient, message: &Value, flag: &str) {
+    holds_after(UPDATE_DELAY, &format!("the message is {flag}"), async || {
+        fetch_message(client, message).await[flag] == true
+    })
+    .await;
 }
 
 /// Collects items until one satisfies `is_last`, asserting that no message's status moves
@@ -50,9 +65,9 @@ async fn collect_statuses_until(
     collected
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn statuses_reach_all_devices_of_the_sender_and_never_regress() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "st-anna").await;
     let ben = cluster.create_user(3, "st-ben").await;
     let second = anna.new_device("second").await.via(cluster.plain_address(2));
@@ -96,7 +111,7 @@ async fn statuses_reach_all_devices_of_the_sender_and_never_regress() {
         let read = updates.iter().filter(|item| item["read"] == json!(true)).count();
         assert_eq!(read, 5, "{updates:?}");
     }
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         for message in &received {
             let current = fetch_message(&anna.via(cluster.plain_address(node)), message).await;
             assert_eq!(
@@ -111,9 +126,9 @@ async fn statuses_reach_all_devices_of_the_sender_and_never_regress() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn confirmation_yields_one_update_for_each_message_it_covers() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "cov-anna").await;
     let ben = cluster.create_user(2, "cov-ben").await;
     let mut anna_chat = anna.open_chat().await;
@@ -144,17 +159,17 @@ async fn confirmation_yields_one_update_for_each_message_it_covers() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn status_reported_by_one_node_is_visible_on_every_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "mono-anna").await;
     let ben = cluster.create_user(2, "mono-ben").await;
     let mut anna_chat = anna.open_chat().await;
     let mut ben_chat = ben.open_chat().await;
-    let mut other_node_chats = [
-        anna.via(cluster.plain_address(2)).open_chat().await,
-        anna.via(cluster.plain_address(3)).open_chat().await,
-    ];
+    let mut other_node_chats = Vec::new();
+    for node in cluster.node_ids().skip(1) {
+        other_node_chats.push(anna.via(cluster.plain_address(node)).open_chat().await);
+    }
     for n in 1..=25 {
         let id = format!("m{n}");
         anna_chat.send_text_ok("mono-ben", &id, "text").await;
@@ -163,7 +178,7 @@ async fn status_reported_by_one_node_is_visible_on_every_node() {
         anna_chat
             .wait_for_item(|item| item["messageId"] == id.as_str() && item["read"] == json!(true))
             .await;
-        for (node, chat) in [2, 3].into_iter().zip(&mut other_node_chats) {
+        for (node, chat) in cluster.node_ids().skip(1).zip(&mut other_node_chats) {
             let retry = chat.send_text_ok("mono-ben", &id, "text").await;
             assert_eq!(
                 retry["read"],
@@ -176,9 +191,9 @@ async fn status_reported_by_one_node_is_visible_on_every_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_confirmations_are_refused() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "conf-anna").await;
     let ben = cluster.create_user(2, "conf-ben").await;
     let eve = cluster.create_user(3, "conf-eve").await;
@@ -259,9 +274,9 @@ async fn invalid_confirmations_are_refused() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn group_status_needs_all_other_members_and_counts_show_progress() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut members = Vec::new();
     for (node, name) in [(1, "gs-anna"), (2, "gs-ben"), (3, "gs-cara"), (1, "gs-dora")] {
         members.push(cluster.create_user(node, name).await);
@@ -322,9 +337,9 @@ async fn group_status_needs_all_other_members_and_counts_show_progress() {
     assert_eq!((&history[0]["readCount"], &history[0]["read"]), (&json!(3), &json!(true)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn status_completes_when_the_last_unconfirmed_member_leaves() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "lv-anna").await;
     let ben = cluster.create_user(2, "lv-ben").await;
     let cara = cluster.create_user(3, "lv-cara").await;
@@ -348,14 +363,14 @@ async fn status_completes_when_the_last_unconfirmed_member_leaves() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn only_members_can_fetch_a_message_by_canonical_id() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "one-anna").await;
     let ben = cluster.create_user(2, "one-ben").await;
     let eve = cluster.create_user(3, "one-eve").await;
     let stored = anna.open_chat().await.send_text_ok("one-ben", "m1", "text").await;
-    for node in 1..=3 {
+    for node in cluster.node_ids() {
         for client in [&anna, &ben] {
             let current = fetch_message(&client.via(cluster.plain_address(node)), &stored).await;
             for field in [
@@ -395,19 +410,19 @@ async fn make_contacts(client: &ExternalClient, other: &str) {
     client.request_ok("POST", "/v1/groups", Some(&json!({ "members": [other] }))).await;
 }
 
-/// Polls until every node reports `online` as the presence of `user`.
-async fn wait_for_presence(
-    cluster: &SharedCluster,
-    client: &ExternalClient,
-    user: &str,
-    online: bool,
-) {
-    for node in 1..=3 {
-        let via_node = client.via(cluster.plain_address(node));
-        while fetch_presence(&via_node, user).await["online"] != json!(online) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+/// Asserts that every node reports `online` as the presence of `user` in time.
+async fn assert_presence(cluster: &Cluster, client: &ExternalClient, user: &str, online: bool) {
+    let delay = if online { UPDATE_DELAY } else { OFFLINE_TIMEOUT };
+    holds_after(delay, &format!("every node reports {user} as online: {online}"), async || {
+        for node in cluster.node_ids() {
+            let via_node = client.via(cluster.plain_address(node));
+            if fetch_presence(&via_node, user).await["online"] != online {
+                return false;
+            }
         }
-    }
+        true
+    })
+    .await;
 }
 
 /// Converts an RFC 3339 timestamp to seconds since the Unix epoch.
@@ -416,17 +431,9 @@ fn parse_unix_seconds(text: &Value) -> u64 {
     timestamp.expect("RFC 3339").0 / 1000
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the test compares the server's timestamps with the wall clock"
-)]
-fn now_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn presence_tracks_connections_on_any_node_and_records_last_seen() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "pres-anna").await;
     let ben = cluster.create_user(2, "pres-ben").await;
     let (status, error) = anna.request_err("GET", "/v1/presence/pres-ben", None).await;
@@ -435,10 +442,10 @@ async fn presence_tracks_connections_on_any_node_and_records_last_seen() {
     let initial = fetch_presence(&anna, "pres-ben").await;
     assert_eq!((&initial["userId"], &initial["online"]), (&json!("pres-ben"), &json!(false)));
     assert!(initial["lastSeen"].is_null(), "never seen: {initial}");
-    let start = now_seconds();
+    let start = now_ms() / 1000;
     let first_conn = ben.open_chat().await;
     let second_conn = ben.via(cluster.plain_address(3)).open_chat().await;
-    with_timeout(wait_for_presence(&cluster, &anna, "pres-ben", true)).await;
+    assert_presence(&cluster, &anna, "pres-ben", true).await;
     first_conn.close().await;
     assert_eq!(
         fetch_presence(&anna, "pres-ben").await["online"],
@@ -446,20 +453,19 @@ async fn presence_tracks_connections_on_any_node_and_records_last_seen() {
         "one connection is enough to be online"
     );
     second_conn.close().await;
-    let offline = wait_for_presence(&cluster, &anna, "pres-ben", false);
-    tokio::time::timeout(OFFLINE_TIMEOUT, offline).await.expect("offline in time");
-    for node in 1..=3 {
+    assert_presence(&cluster, &anna, "pres-ben", false).await;
+    for node in cluster.node_ids() {
         let current = fetch_presence(&anna.via(cluster.plain_address(node)), "pres-ben").await;
         let last_seen = parse_unix_seconds(&current["lastSeen"]);
-        assert!((start..=now_seconds()).contains(&last_seen), "{current}");
+        assert!((start..=now_ms() / 1000).contains(&last_seen), "{current}");
     }
     let (status, error) = anna.request_err("GET", "/v1/presence/pres-nobody", None).await;
     assert_eq!((status, &error["code"]), (404, &json!("no_such_user")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn presence_is_visible_only_while_users_share_a_group() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "met-anna").await;
     let ben = cluster.create_user(2, "met-ben").await;
     let group = json!({ "groupId": "met-crew" });
@@ -468,38 +474,28 @@ async fn presence_is_visible_only_while_users_share_a_group() {
         anna.request_ok("POST", "/v1/groups/met-crew/invitations", Some(&json!({}))).await;
     ben.request_ok("POST", "/v1/invitations", Some(&invitation)).await;
     for (client, user) in [(&anna, "met-ben"), (&ben, "met-anna")] {
-        for node in 1..=3 {
-            // A user's list of groups is updated shortly after the group itself.
-            let path = format!("/v1/presence/{user}");
-            let via_node = client.via(cluster.plain_address(node));
-            with_timeout(async {
-                while via_node.request_json("GET", &path, None).await.0 != 200 {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            })
-            .await;
-        }
+        // A user's list of groups is updated shortly after the group itself.
+        let path = format!("/v1/presence/{user}");
+        holds_after(UPDATE_DELAY, "the presence is visible", async || {
+            all_nodes_respond(&cluster, client, &path, 200).await
+        })
+        .await;
         fetch_presence(client, &client.user).await;
     }
     let path = "/v1/groups/met-crew/members/met-ben";
     assert_eq!(anna.request_json("DELETE", path, None).await.0, 204);
     for (client, user) in [(&anna, "met-ben"), (&ben, "met-anna")] {
-        for node in 1..=3 {
-            let path = format!("/v1/presence/{user}");
-            let via_node = client.via(cluster.plain_address(node));
-            with_timeout(async {
-                while via_node.request_json("GET", &path, None).await.0 != 403 {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            })
-            .await;
-        }
+        let path = format!("/v1/presence/{user}");
+        holds_after(UPDATE_DELAY, "the presence is hidden", async || {
+            all_nodes_respond(&cluster, client, &path, 403).await
+        })
+        .await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn hung_client_goes_offline_in_six_seconds_but_idle_one_stays_online() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let anna = cluster.create_user(1, "hang-anna").await;
     let ben = cluster.create_user(2, "hang-ben").await;
     let quiet = cluster.create_user(3, "hang-quiet").await;
@@ -507,11 +503,10 @@ async fn hung_client_goes_offline_in_six_seconds_but_idle_one_stays_online() {
     make_contacts(&quiet, "hang-anna").await;
     let mut hung_chat = ben.open_chat().await;
     let mut quiet_chat = quiet.open_chat().await;
-    with_timeout(wait_for_presence(&cluster, &anna, "hang-ben", true)).await;
+    assert_presence(&cluster, &anna, "hang-ben", true).await;
     hung_chat.freeze();
-    let offline = wait_for_presence(&cluster, &anna, "hang-ben", false);
-    tokio::time::timeout(OFFLINE_TIMEOUT, offline).await.expect("offline in time");
-    with_timeout(wait_for_presence(&cluster, &anna, "hang-quiet", true)).await;
+    assert_presence(&cluster, &anna, "hang-ben", false).await;
+    assert_presence(&cluster, &anna, "hang-quiet", true).await;
     quiet_chat.send_text_ok("hang-ben", "m1", "still here").await;
     drop(hung_chat);
 }

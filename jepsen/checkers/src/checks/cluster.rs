@@ -23,13 +23,13 @@ pub(super) struct PlacementChecker;
 pub(super) struct DigestChecker;
 
 /// The first value reported for each key, with the index of its op. Later values must be equal.
-struct FirstValues<K, V> {
+struct LastValues<K, V> {
     first: IntMap<K, (V, u64)>,
 }
 
-impl<K: Hash + Eq, V: PartialEq + Copy> FirstValues<K, V> {
-    fn new() -> FirstValues<K, V> {
-        FirstValues { first: IntMap::default() }
+impl<K: Hash + Eq, V: PartialEq + Copy> LastValues<K, V> {
+    fn new() -> LastValues<K, V> {
+        LastValues { first: IntMap::default() }
     }
 
     /// Records a value. Returns the index of the first op for this key if that op reported a
@@ -80,7 +80,7 @@ impl Checker for PlacementChecker {
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let history = indexed.history;
         let mut findings = Findings::default();
-        let mut owners = FirstValues::new();
+        let mut owners = LastValues::new();
         for op in &history.ops {
             let OpValue::Owner { conv, shard, epoch } = op.value else { continue };
             let conflicting_op = owners.conflicting_op((conv, epoch), shard, op.index);
@@ -103,7 +103,7 @@ impl Checker for DigestChecker {
     fn check_indexed(&self, indexed: &IndexedHistory<'_>) -> Verdict {
         let history = indexed.history;
         let mut findings = Findings::default();
-        let mut digests = FirstValues::new();
+        let mut digests = LastValues::new();
         for op in &history.ops {
             let OpValue::Digest { shard, index, digest, .. } = op.value else { continue };
             let conflicting_op = digests.conflicting_op((shard, index), digest, op.index);

@@ -288,7 +288,7 @@ mod tests {
     const SETTING_TESTS: [(&str, &str, &str); 17] = [
         (
             "push_content",
-            "cli/tests/inbox.rs",
+            "tests/integration/tests/inbox.rs",
             "push_has_content_only_by_a_setting_and_never_for_a_deleted_message",
         ),
         (
@@ -323,7 +323,7 @@ mod tests {
         ),
         (
             "start_encryption",
-            "cli/tests/rest_messages.rs",
+            "tests/integration/tests/before_send_hook.rs",
             "hook_and_policy_guard_everything_that_reaches_another_user",
         ),
         (
@@ -386,7 +386,7 @@ mod tests {
             let body = body.split("#[t").next().unwrap_or_default();
             assert!(
                 body.contains(&format!("Setting::{}(", variant_name(name)))
-                    || body.contains(&format!("\"{name}=")),
+                    || body.contains(&format!("change_setting(\"{name}\"")),
                 "{test} sets {name}"
             );
             assert!(page.contains(&format!("| `{name}` |")), "{name} is documented");

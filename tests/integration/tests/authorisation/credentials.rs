@@ -7,24 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::join_all;
-use node::{Clock as _, SystemClock};
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
-use tests::http::{self, HttpResponse};
-use tests::{Cluster, ClusterOptions, ExternalClient, with_timeout};
+use tests::authorisation::{AuthzMatrix, Verdict};
+use tests::http::HttpResponse;
+use tests::{Cluster, ExternalClient, RestClient, cluster_test, jwt};
 
-use super::forged;
-use super::matrix::{AuthzMatrix, Verdict};
 use super::route_rules::{RULES, Rule};
-use super::world::POLL_INTERVAL;
 
 const SCOPES: [&str; 4] = ["users", "messages", "moderation", "events"];
-const ISSUER_SEED: [u8; 32] = [1; 32];
-const ISSUER_CONFIG: &str =
-    "[[auth.issuers]]\nissuer = \"app\"\naudience = \"synod\"\nkeys = \"app.json\"\n";
 /// The codes with which authentication refuses a request, apart from a missing `Synod-User`.
 const REFUSALS: [&str; 7] = [
     "unauthenticated",
@@ -94,49 +85,18 @@ impl Credential {
         refusal.map_or(Verdict::Allowed, Verdict::refused)
     }
 
-    /// Sends a request, and retries while the node is unavailable.
-    async fn send(&self, node: SocketAddr, call: (&str, &str), body: &str) -> HttpResponse {
-        let bearer = self.token.as_ref().map(|token| format!("Bearer {token}"));
-        let mut headers = Vec::from_iter(bearer.as_deref().map(|value| ("Authorization", value)));
-        headers.extend(self.act_as.map(|(user, _)| ("Synod-User", user)));
-        with_timeout(async {
-            loop {
-                let response = http::request_raw(node, call, &headers, body.as_bytes()).await;
-                match response.expect("the node responds") {
-                    HttpResponse { status: 429 | 503 | 504, .. } => {
-                        tokio::time::sleep(POLL_INTERVAL).await;
-                    }
-                    response => return response,
-                }
-            }
-        })
-        .await
+    fn client(&self, node: SocketAddr) -> RestClient {
+        let mut client = RestClient::new(node);
+        client.token.clone_from(&self.token);
+        match self.act_as {
+            Some((user, _)) => client.as_user(user),
+            None => client,
+        }
     }
-
-    async fn send_ok(&self, node: SocketAddr, call: (&str, &str), body: &Value) -> Value {
-        let response = self.send(node, call, &body.to_string()).await;
-        assert_eq!(response.status / 100, 2, "{call:?}: {}", response.json());
-        response.json()
-    }
-}
-
-async fn start_cluster() -> Cluster {
-    let options = ClusterOptions { nodes: 1, shards: 1, ..ClusterOptions::default() };
-    let mut cluster = Cluster::prepare_named("test", options, ISSUER_CONFIG);
-    let pair = Ed25519KeyPair::from_seed_unchecked(&ISSUER_SEED).expect("32 bytes");
-    let x = URL_SAFE_NO_PAD.encode(pair.public_key());
-    let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": "app", "x": x }] });
-    std::fs::write(cluster.node_dir(1).join("app.json"), keys.to_string()).expect("writable");
-    cluster.start_all().await;
-    cluster
 }
 
 fn issuer_token(user: &str) -> String {
-    let now = SystemClock.now().0 / 1000;
-    let claims =
-        json!({ "iss": "app", "aud": "synod", "sub": user, "iat": now, "exp": now + 3600 });
-    let header = forged::build_header("EdDSA", Some(&json!("app")));
-    forged::sign_token(&header, &claims, forged::ed25519_signer(&ISSUER_SEED))
+    jwt(json!({ "sub": user }))
 }
 
 /// Creates the users `active`, `suspended` and `deleted`, and returns their tokens and others.
@@ -148,14 +108,14 @@ async fn user_credentials(node: SocketAddr, operator: &Credential) -> Vec<Creden
     let suspended = ExternalClient::register(node, "suspended").await;
     let deleted = ExternalClient::register(node, "deleted").await;
     for call in [
-        ("PUT", "/v1/admin/users/suspended/suspension"),
-        ("DELETE", "/v1/admin/users/deleted"),
-        ("PUT", "/v1/admin/users/app-suspended"),
-        ("PUT", "/v1/admin/users/app-suspended/suspension"),
-        ("PUT", "/v1/admin/users/app-deleted"),
-        ("DELETE", "/v1/admin/users/app-deleted"),
+        "PUT /v1/admin/users/suspended/suspension",
+        "DELETE /v1/admin/users/deleted",
+        "PUT /v1/admin/users/app-suspended",
+        "PUT /v1/admin/users/app-suspended/suspension",
+        "PUT /v1/admin/users/app-deleted",
+        "DELETE /v1/admin/users/app-deleted",
     ] {
-        operator.send_ok(node, call, &json!({})).await;
+        operator.client(node).ok(call, json!({})).await;
     }
     vec![
         user("a user", None, &active.token),
@@ -174,13 +134,13 @@ async fn all_credentials(cluster: &Cluster) -> Vec<Credential> {
     let operator = Credential::new("an operator", TokenKind::Operator, &operator);
     let create_key = async |name: &str, scopes: Vec<&'static str>| {
         let request = json!({ "name": name, "scopes": scopes });
-        let created = operator.send_ok(node, ("POST", "/v1/cluster/api-keys"), &request).await;
+        let created = operator.client(node).ok("POST /v1/cluster/api-keys", request).await;
         let key = created["key"].as_str().expect("a key");
         Credential::new(&format!("the key {name}"), TokenKind::Key(scopes), key)
     };
     let full_key = create_key("full", SCOPES.into()).await;
     let revoked_key = create_key("revoked", SCOPES.into()).await;
-    operator.send_ok(node, ("DELETE", "/v1/cluster/api-keys/revoked"), &json!({})).await;
+    operator.client(node).ok("DELETE /v1/cluster/api-keys/revoked", json!({})).await;
     let mut credentials = vec![
         Credential::new("no token", TokenKind::Invalid, ""),
         Credential::new("garbage", TokenKind::Invalid, "garbage"),
@@ -266,27 +226,31 @@ fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict
     }
     let problem = response.json();
     let code = problem["code"].as_str().unwrap_or("no code");
-    let is_broken = matches!(status, 405 | 500) || problem["detail"] == "no such path";
+    // Two cells start a backup at once. Any other retryable error would hide the verdict.
+    let is_second_backup = problem["detail"].to_string().contains("a backup is already running");
+    let is_unavailable = problem["retryable"] == true && !is_second_backup;
+    let is_broken =
+        is_unavailable || matches!(status, 405 | 500) || problem["detail"] == "no such path";
     match REFUSALS.contains(&code) || problem["field"] == "Synod-User" || is_broken {
         true => Verdict::refused(code),
         false => Verdict::Allowed,
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn every_route_accepts_exactly_the_credentials_of_its_rule() {
-    let cluster = start_cluster().await;
+    let cluster = Cluster::builder().start_with_issuers(&["app"]).await;
     let node = cluster.plain_address(1);
-    let (_, document) = http::json(node, "GET", "/openapi.json", None, None).await;
+    let document = cluster.api(1).get("/openapi.json").await;
     let operations = operations(&document);
     let credentials = Box::pin(all_credentials(&cluster)).await;
     let matrix = AuthzMatrix::default();
     for (route, rule) in &operations {
         let (method, pattern) = route.split_once(' ').expect("a method and a path");
         let segments = pattern.split('/').map(|it| if it.starts_with('{') { "%20" } else { it });
-        let path = segments.collect::<Vec<_>>().join("/");
+        let request = format!("{method} {}", segments.collect::<Vec<_>>().join("/"));
         let cells = credentials.iter().map(async |credential| {
-            let response = credential.send(node, (method, &path), "{ not JSON").await;
+            let response = credential.client(node).send(&request, &[], b"{ not JSON").await;
             let expected = credential.expected(*rule);
             let actual = verdict(method, &response, &expected);
             matrix.check_cell(route, &credential.name, &expected, &actual);
@@ -298,6 +262,5 @@ async fn every_route_accepts_exactly_the_credentials_of_its_rule() {
         });
         join_all(cells).await;
     }
-    cluster.stop().await;
     matrix.assert_passed(CELLS_MIN);
 }

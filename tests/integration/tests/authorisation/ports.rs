@@ -1,24 +1,8 @@
 //! Separation of the ports: clients cannot make operators' calls, and the operations port does not
 //! serve the client API.
 
-use tests::http;
-
-use super::callers::{AccessRule, CallerKind};
-use super::matrix::{AuthzMatrix, Verdict};
-use super::world::World;
-
-/// Replaces the parameters of a route with sample values.
-fn fill_path_params(route: &str) -> String {
-    route
-        .replace("{group}", "az-crew")
-        .replace("{user}", "az-temp")
-        .replace("{push}", "0123456789abcdef")
-        .replace("{letter}", "1-0123456789abcdef-1")
-        .replace("{name}", "az-crew")
-        .replace("{node}", "1")
-        .replace("{group_id}", "1")
-        .replace("{id}", "0123456789abcdef0123456789abcdef-1")
-}
+use serde_json::{Value, json};
+use tests::authorisation::{AccessRule, AuthzMatrix, CallerKind, Verdict, World, fill_path_params};
 
 pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     let [client_routes, admin_routes, operations_routes] = node::http_routes();
@@ -27,12 +11,9 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     check_operations_port(world, matrix, &operations_routes).await;
     for (method, route) in &client_routes {
         for caller in [CallerKind::Owner, CallerKind::Anonymous] {
-            let token = world.tokens.get(&caller).map(String::as_str);
-            let address = world.cluster.operations_address(1);
-            let status = http::request(address, method, &fill_path_params(route), token, "{}")
-                .await
-                .expect("a response")
-                .status;
+            let request = format!("{method} {}", fill_path_params(route));
+            let client = world.client(caller, world.cluster.operations_address(1));
+            let status = client.send_json(&request, json!({})).await.status;
             let call = format!("{method} {route} at the operations port");
             matrix.check_cell(
                 &call,
@@ -81,16 +62,13 @@ async fn check_operations_port(
     let address = world.cluster.operations_address(1);
     for (method, path) in calls {
         let (body, expected) = match *path {
-            "/metrics" | "/livez" | "/readyz" | "/status" => (String::new(), Verdict::Allowed),
+            "/metrics" | "/livez" | "/readyz" | "/status" => (Value::Null, Verdict::Allowed),
             "/claim" => (forged_claim(), Verdict::refused("403")),
-            _ => (String::new(), Verdict::refused("401")),
+            _ => (Value::Null, Verdict::refused("401")),
         };
         for caller in [CallerKind::Owner, CallerKind::Anonymous] {
-            let token = world.tokens.get(&caller).map(String::as_str);
-            let status = http::request(address, method, path, token, &body)
-                .await
-                .expect("a response")
-                .status;
+            let client = world.client(caller, address);
+            let status = client.send_json(&format!("{method} {path}"), body.clone()).await.status;
             matrix.check_cell(
                 &format!("{method} {path} (operations)"),
                 caller,
@@ -102,9 +80,9 @@ async fn check_operations_port(
 }
 
 /// Returns a claim that is not signed with the node's key.
-fn forged_claim() -> String {
-    let claim = serde_json::json!({ "secret": "77".repeat(32), "expires_at_ms": u64::MAX });
-    serde_json::json!({ "claim": claim, "signature": "AAAA" }).to_string()
+fn forged_claim() -> Value {
+    let claim = json!({ "secret": "77".repeat(32), "expires_at_ms": u64::MAX });
+    json!({ "claim": claim, "signature": "AAAA" })
 }
 
 /// The cluster API on the client port must refuse every user's token.
@@ -118,7 +96,7 @@ async fn check_admin_api(
         let is_public = ["/v1/cluster/join", "/v1/cluster/claim"].contains(path);
         let refusal = if is_public { "invalid_request" } else { "unauthenticated" };
         for caller in CallerKind::ALL {
-            let body = serde_json::json!({});
+            let body = json!({});
             let (status, response) =
                 world.request(caller, 1, method, &fill_path_params(path), Some(&body)).await;
             let actual = match status / 100 {

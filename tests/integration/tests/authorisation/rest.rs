@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use proto::ProblemCode;
 use serde_json::{Value, json};
-use tests::{ExternalClient, PASSWORD, with_timeout};
-
-use super::callers::{AccessRule, CallerKind};
-use super::matrix::{AuthzMatrix, Verdict};
-use super::world::{DIRECT_SECRET, GROUP, GROUP_SECRET, POLL_INTERVAL, World};
+use tests::authorisation::{
+    AccessRule, AuthzMatrix, CallerKind, GROUP, GROUP_SECRET, REPLICATION_DELAY, Verdict, World,
+    leaks_no_secret,
+};
+use tests::{ExternalClient, PASSWORD, holds_after};
 
 /// A group with the same members and roles as [`GROUP`], for cases that would change the fingerprint.
 const SIDE_GROUP: &str = "az-side";
@@ -933,16 +933,16 @@ async fn upload_assets(world: &World) -> [String; 2] {
     item["attachmentURI"] = json!(format!("/v1.0/asset/{}", ids[0]));
     chat.send_ok(item).await;
     let path = |id: &str| format!("/asset/{id}?consistency=local");
-    let replicated = async {
-        for node in 1..=3 {
+    holds_after(REPLICATION_DELAY, "every node serves both assets", async || {
+        let mut all_serve = true;
+        for node in world.cluster.node_ids() {
             for (caller, id) in [(CallerKind::Member, &ids[0]), (CallerKind::Owner, &ids[1])] {
-                while world.request(caller, node, "GET", &path(id), None).await.0 != 200 {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
+                all_serve &= world.request(caller, node, "GET", &path(id), None).await.0 == 200;
             }
         }
-    };
-    with_timeout(replicated).await;
+        all_serve
+    })
+    .await;
     ids
 }
 
@@ -1087,7 +1087,7 @@ async fn register_webhook(world: &World, path: &str) -> String {
 /// Creates an invitation for each caller. Each is to a separate group, because users who share a
 /// group become contacts.
 async fn create_invitations(world: &World) -> BTreeMap<CallerKind, String> {
-    let host = ExternalClient::register(world.cluster.plain_address(1), "az-host").await;
+    let host = world.cluster.create_user(1, "az-host").await;
     let invitations = CallerKind::ALL.map(async |caller| {
         let group = json!({ "groupId": format!("az-open-{caller:?}") });
         host.request_ok("POST", "/v1/groups", Some(&group)).await;
@@ -1146,16 +1146,4 @@ async fn check_case(
     matrix.check_invariant(leaks_no_secret(caller, text.as_bytes()), || {
         format!("{call} leaked a secret to {caller:?}: {text}")
     });
-}
-
-/// Returns whether `response` contains no secret that `caller` must not see.
-pub(crate) fn leaks_no_secret(caller: CallerKind, response: &[u8]) -> bool {
-    let owner = caller.is_owner();
-    let member = caller.is_member();
-    // Use the standard library's fast search: documents are long, and a slow one would make other
-    // requests of this task time out.
-    let response = String::from_utf8_lossy(response);
-    let contains = |secret: &str| response.contains(secret);
-    (member || !contains(GROUP_SECRET))
-        && (owner || caller == CallerKind::OtherParty || !contains(DIRECT_SECRET))
 }

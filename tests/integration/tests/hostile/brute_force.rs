@@ -2,15 +2,13 @@
 
 use futures::future::join_all;
 use serde_json::json;
-use tests::{ExternalClient, http};
-
-use crate::node_process::NodeProcess;
+use tests::Cluster;
 
 const CONCURRENT_GUESSES: usize = 20;
 
 /// Requests messages of other users' conversations, which must look the same as nonexistent ones.
-pub(crate) async fn guess_ids(node: &NodeProcess) {
-    let eve = ExternalClient::register(node.plain_address(), "eve").await;
+pub(crate) async fn guess_ids(cluster: &Cluster) {
+    let eve = cluster.create_user(1, "eve").await;
     let id = |name: &str| chat::UserId::parse(name).expect("valid");
     // Alice and Bob are chatting continuously, and any user can compute the id of their
     // conversation.
@@ -46,15 +44,12 @@ pub(crate) async fn guess_ids(node: &NodeProcess) {
 
 /// Guesses passwords and refresh tokens concurrently. Every guess must be refused with a known
 /// error code.
-pub(crate) async fn guess_passwords(node: &NodeProcess) {
-    let mallory = ExternalClient::register(node.plain_address(), "mallory").await;
+pub(crate) async fn guess_passwords(cluster: &Cluster) {
+    let mallory = cluster.create_user(1, "mallory").await;
     let guesses = (0..60).map(async |n| {
         let login =
             json!({ "userId": "alice", "password": format!("guess {n}"), "deviceName": "x" });
-        let body = login.to_string();
-        let response =
-            http::request(node.plain_address(), "POST", "/v1/sessions", None, &body).await;
-        let response = response.expect("the node responds");
+        let response = cluster.api(1).send_json("POST /v1/sessions", login).await;
         let code = tests::expect_problem(&response)["code"].clone();
         let expected_codes =
             ["wrong_credentials", "rate_limited", "overloaded"].map(|code| json!(code));
@@ -66,9 +61,7 @@ pub(crate) async fn guess_passwords(node: &NodeProcess) {
         let real: Vec<&str> = mallory.refresh.split('.').collect();
         let guess = format!("{}.{}.{:A>43}", real[0], real[1], n);
         let body = json!({ "refreshToken": guess });
-        let (status, error) =
-            http::json(node.plain_address(), "POST", "/v1/sessions/refresh", None, Some(&body))
-                .await;
+        let (status, error) = cluster.api(1).call("POST /v1/sessions/refresh", body).await;
         assert_eq!((status, &error["code"]), (401, &json!("stale_refresh")), "{error}");
     });
     join_all(guesses).await;

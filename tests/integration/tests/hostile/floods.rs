@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tests::ExternalClient;
+use tests::Cluster;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::http::Request;
@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::http::Request;
 use crate::malformed::{
     closes_with, connect_http_2, connect_plain, masked_frame, send_until_closed, upgrade_websocket,
 };
-use crate::node_process::NodeProcess;
+use crate::resource_use::{memory_mib, metric};
 
 /// Time for the node to drop abandoned connections. Its idle timeout is 5 s, but the machine may be
 /// busy.
@@ -26,22 +26,24 @@ const PARTIAL_FRAME_CONNECTIONS: u64 = 64;
 const OVERHEAD_MIB: u64 = 32;
 
 /// Floods the node with pings, and with unsolicited pongs. Either closes the connection.
-pub(crate) async fn pings(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "pinger").await;
+pub(crate) async fn pings(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "pinger").await;
     for opcode in [0x9, 0xa] {
         let (stream, _) =
-            upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
+            upgrade_websocket(connect_plain(cluster).await, "text", Some(&attacker.token), "")
+                .await;
         let flood = masked_frame(opcode, b"are you there?").repeat(50_000);
         assert!(closes_with(&send_until_closed(stream, &flood).await, 4429), "opcode {opcode}");
     }
 }
 
 /// Sends a message with an endless series of continuation frames.
-pub(crate) async fn fragments(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "shredder").await;
+pub(crate) async fn fragments(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "shredder").await;
     for fragment in [&b""[..], b"x"] {
         let (stream, _) =
-            upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
+            upgrade_websocket(connect_plain(cluster).await, "text", Some(&attacker.token), "")
+                .await;
         let mut first = masked_frame(0x1, fragment);
         let mut next = masked_frame(0x0, fragment);
         first[0] &= 0x7f;
@@ -54,22 +56,22 @@ pub(crate) async fn fragments(node: &NodeProcess) {
 /// Sends incomplete frames of the maximum size on many connections at once. The node must buffer
 /// nothing for unauthenticated clients, and for the others one frame each, in a buffer of up to
 /// twice its size.
-pub(crate) async fn incomplete_frames(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "holder").await;
+pub(crate) async fn incomplete_frames(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "holder").await;
     let frame = masked_frame(0x1, &vec![b'x'; 1 << 20]);
     for (token, buffered_mib) in
         [(None, 0), (Some(&*attacker.token), 2 * PARTIAL_FRAME_CONNECTIONS)]
     {
-        let before = node.memory_mib();
+        let before = memory_mib(cluster);
         let all = (0..PARTIAL_FRAME_CONNECTIONS).map(async |_| {
             let (mut stream, _) =
-                upgrade_websocket(connect_plain(node).await, "text", token, "").await;
+                upgrade_websocket(connect_plain(cluster).await, "text", token, "").await;
             // The node may refuse the frame and close the connection before the write completes.
             let _ = stream.write_all(&frame[..frame.len() - 1]).await;
             stream
         });
         let streams = join_all(all).await;
-        let now = node.memory_mib();
+        let now = memory_mib(cluster);
         assert!(
             now <= before + buffered_mib + OVERHEAD_MIB,
             "memory grew from {before} to {now} MiB"
@@ -81,16 +83,16 @@ pub(crate) async fn incomplete_frames(node: &NodeProcess) {
 /// Floods the node with invalid one-byte frames. In binary encoding the first one closes the
 /// connection. In text encoding each gets an error response, so backpressure stops a client that
 /// does not read them.
-pub(crate) async fn small_frames(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "sprinkler").await;
+pub(crate) async fn small_frames(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "sprinkler").await;
     let (stream, _) =
-        upgrade_websocket(connect_plain(node).await, "binary", Some(&attacker.token), "").await;
+        upgrade_websocket(connect_plain(cluster).await, "binary", Some(&attacker.token), "").await;
     let received = send_until_closed(stream, &masked_frame(0x2, b"x").repeat(20_000)).await;
     assert!(closes_with(&received, 1002), "an invalid binary frame closes the connection");
 
-    let before = node.memory_mib();
+    let before = memory_mib(cluster);
     let (stream, _) =
-        upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
+        upgrade_websocket(connect_plain(cluster).await, "text", Some(&attacker.token), "").await;
     let (reader, mut writer) = tokio::io::split(stream);
     let flood = masked_frame(0x1, b"x").repeat(1000);
     let mut written = 0;
@@ -102,14 +104,14 @@ pub(crate) async fn small_frames(node: &NodeProcess) {
         }
     }
     assert!(written <= 64 << 20, "no backpressure: the node accepted {written} bytes");
-    assert!(node.memory_mib() <= before + 64, "unread responses do not accumulate");
+    assert!(memory_mib(cluster,) <= before + 64, "unread responses do not accumulate");
     drop((reader, writer));
 }
 
 /// Opens HTTP/2 streams and resets them immediately (CVE-2023-44487).
-pub(crate) async fn rapid_reset(node: &NodeProcess) {
+pub(crate) async fn rapid_reset(cluster: &Cluster) {
     let all = (0..4).map(async |_| {
-        let stream = connect_http_2(node).await;
+        let stream = connect_http_2(cluster).await;
         let (mut client, connection) =
             h2::client::handshake(stream).await.expect("the HTTP/2 handshake succeeds");
         let connection = tokio::spawn(connection);
@@ -131,11 +133,11 @@ pub(crate) async fn rapid_reset(node: &NodeProcess) {
 }
 
 /// Opens connections and drops them before the upgrade, after it, and after authentication.
-pub(crate) async fn connection_churn(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "caller").await;
+pub(crate) async fn connection_churn(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "caller").await;
     for _ in 0..5 {
         let all = (0..100).map(async |n| {
-            let stream = connect_plain(node).await;
+            let stream = connect_plain(cluster).await;
             match n % 3 {
                 0 => drop(stream),
                 1 => drop(upgrade_websocket(stream, "text", None, "").await),
@@ -146,7 +148,7 @@ pub(crate) async fn connection_churn(node: &NodeProcess) {
     }
     // The node must release all of them.
     let released = async {
-        while node.metric("synod_connections{kind=\"websocket\"} ").await > 3.0 {
+        while metric(cluster, "synod_connections{kind=\"websocket\"} ").await > 3.0 {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

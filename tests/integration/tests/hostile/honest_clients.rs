@@ -10,13 +10,11 @@ use prost::Message as _;
 use proto::frames::{
     ClientFrame, Hello, MessageBody, Send, ServerFrame, client_frame, send, sent, server_frame,
 };
-use tests::{ChatConnection, ExternalClient, with_timeout};
+use tests::{ChatConnection, Cluster, ExternalClient, with_timeout};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use transport::{ClientTls, FramedConnection};
-
-use crate::node_process::NodeProcess;
 
 /// Timeout for each honest message. It can be generous, to allow for a busy machine, because a node
 /// that blocks on a hostile connection blocks forever.
@@ -52,21 +50,22 @@ pub(crate) struct HonestClients {
 
 impl HonestClients {
     /// Registers the users and starts their tasks.
-    pub(crate) async fn start(node: &NodeProcess) -> Self {
-        let alice = ExternalClient::register(node.plain_address(), "alice").await;
-        let bob = ExternalClient::register(node.plain_address(), "bob").await;
+    pub(crate) async fn start(cluster: &Cluster) -> Self {
+        let alice = cluster.create_user(1, "alice").await;
+        let bob = cluster.create_user(1, "bob").await;
         let stop = CancellationToken::new();
         let text = chat_over_websocket(alice.open_chat().await, stop.clone());
-        let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate");
-        let conn =
-            transport::dial::quic(&tls, node.client_address()).await.expect("the connection opens");
+        let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
+        let conn = transport::dial::quic(&tls, cluster.client_address(1))
+            .await
+            .expect("the connection opens");
         let quic = chat_over_quic(conn, bob.token.clone(), stop.clone());
         let tasks = vec![tokio::spawn(text), tokio::spawn(quic)];
         Self { stop, tasks, alice }
     }
 
     /// Stops the users, and asserts that every message was acknowledged in time and stored once.
-    pub(crate) async fn finish(self, node: &NodeProcess) -> AckStats {
+    pub(crate) async fn finish(self, cluster: &Cluster) -> AckStats {
         self.stop.cancel();
         let mut total = AckStats::default();
         for task in self.tasks {
@@ -76,7 +75,7 @@ impl HonestClients {
             total.messages += stats.messages;
             total.slowest = total.slowest.max(stats.slowest);
         }
-        let history = self.alice.via(node.plain_address()).history("bob").await;
+        let history = self.alice.via(cluster.plain_address(1)).history("bob").await;
         assert_eq!(history.len(), total.messages, "every acknowledged message is stored once");
         total
     }
@@ -87,7 +86,8 @@ async fn chat_over_websocket(mut chat: ChatConnection, stop: CancellationToken) 
     while stop.run_until_cancelled(tokio::time::sleep(SEND_INTERVAL)).await.is_some() {
         let start = Instant::now();
         let id = format!("text-{}", stats.messages);
-        let stored = timeout(ACK_TIMEOUT, chat.send_text_ok("bob", &id, "are you there?"));
+        let stored =
+            timeout(ACK_TIMEOUT, chat.send_retrying(chat.message("bob", &id, "are you there?")));
         stored.await.expect("an honest message is acknowledged in time");
         stats.messages += 1;
         stats.slowest = stats.slowest.max(start.elapsed());
@@ -140,12 +140,12 @@ pub(crate) async fn wait_for_ack(conn: &mut FramedConnection, tag: u64) {
 
 /// Opens a QUIC connection and sends `Hello` with `token`.
 pub(crate) async fn connect_quic(
-    node: &NodeProcess,
+    cluster: &Cluster,
     tls: &Arc<ClientTls>,
     token: &str,
 ) -> FramedConnection {
     let mut conn =
-        transport::dial::quic(tls, node.client_address()).await.expect("the connection opens");
+        transport::dial::quic(tls, cluster.client_address(1)).await.expect("the connection opens");
     let hello = Hello { token: token.to_owned(), version: 1, ..Default::default() };
     send_frame(&mut conn, client_frame::Frame::Hello(hello)).await;
     conn

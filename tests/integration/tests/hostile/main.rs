@@ -4,6 +4,8 @@
 //! a hostile connection is closed with a specific reason or has a bounded cost; and the node's
 //! memory stays bounded. Timing is asserted only through timeouts. Individual protocol rules are
 //! tested in `transport/tests`; here many clients break many rules at once.
+//!
+//! The node is the `synod` binary, which must have been built: `cargo build --workspace`.
 
 #![allow(clippy::too_many_lines, reason = "a test may be one long scenario")]
 
@@ -12,12 +14,13 @@ mod floods;
 mod honest_clients;
 mod large_files;
 mod malformed;
-mod node_process;
 mod quic;
+mod resource_use;
 mod slowloris;
 
 use honest_clients::HonestClients;
-use node_process::NodeProcess;
+use resource_use::{memory_mib, peak_mib, thread_used_cpu};
+use tests::Cluster;
 
 /// Allowed memory growth after the attackers have left, for filled caches and buffers that the
 /// allocator retains.
@@ -27,73 +30,73 @@ const PEAK_MIB_MAX: u64 = 512;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_and_idle_connections_time_out_without_blocking_others() {
-    let node = NodeProcess::start().await;
-    let honest = HonestClients::start(&node).await;
-    let before = node.memory_mib();
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let honest = HonestClients::start(&cluster).await;
+    let before = memory_mib(&cluster);
     tokio::join!(
-        slowloris::idles_after_connect(&node),
-        slowloris::drips_a_handshake(&node),
-        slowloris::idles_after_tls(&node),
-        slowloris::drips_a_request_head(&node),
-        slowloris::stalls_in_a_body(&node),
-        slowloris::drips_frames_without_a_token(&node),
-        slowloris::ignores_pings(&node),
-        slowloris::never_reads(&node),
+        slowloris::idles_after_connect(&cluster),
+        slowloris::drips_a_handshake(&cluster),
+        slowloris::idles_after_tls(&cluster),
+        slowloris::drips_a_request_head(&cluster),
+        slowloris::stalls_in_a_body(&cluster),
+        slowloris::drips_frames_without_a_token(&cluster),
+        slowloris::ignores_pings(&cluster),
+        slowloris::never_reads(&cluster),
     );
-    check_and_stop("slow", node, honest, before).await;
+    check_and_stop("slow", cluster, honest, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_and_malformed_frames_are_cut_off_without_blocking_others() {
-    let node = NodeProcess::start().await;
-    let honest = HonestClients::start(&node).await;
-    let before = node.memory_mib();
-    malformed::offers_compression(&node).await;
-    malformed::sends_oversized_input(&node).await;
-    malformed::sends_bombs(&node).await;
-    floods::pings(&node).await;
-    floods::fragments(&node).await;
-    floods::incomplete_frames(&node).await;
-    floods::small_frames(&node).await;
-    floods::rapid_reset(&node).await;
-    floods::connection_churn(&node).await;
-    brute_force::guess_ids(&node).await;
-    brute_force::guess_passwords(&node).await;
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let honest = HonestClients::start(&cluster).await;
+    let before = memory_mib(&cluster);
+    malformed::offers_compression(&cluster).await;
+    malformed::sends_oversized_input(&cluster).await;
+    malformed::sends_bombs(&cluster).await;
+    floods::pings(&cluster).await;
+    floods::fragments(&cluster).await;
+    floods::incomplete_frames(&cluster).await;
+    floods::small_frames(&cluster).await;
+    floods::rapid_reset(&cluster).await;
+    floods::connection_churn(&cluster).await;
+    brute_force::guess_ids(&cluster).await;
+    brute_force::guess_passwords(&cluster).await;
     // This takes hundreds of requests, because a thread's CPU time is counted in hundredths of a
     // second.
-    assert!(node.thread_used_cpu("background"), "HTTP requests run on the background threads");
-    check_and_stop("floods", node, honest, before).await;
+    assert!(thread_used_cpu(&cluster, "background"), "HTTP requests run on the background threads");
+    check_and_stop("floods", cluster, honest, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quic_floods_are_not_amplified_and_do_not_block_others() {
-    let node = NodeProcess::start().await;
-    let honest = HonestClients::start(&node).await;
-    let before = node.memory_mib();
-    quic::garbage(&node).await;
-    quic::initial_packet_flood(&node).await;
-    quic::frame_flood(&node).await;
-    quic::constant_migration(&node).await;
-    check_and_stop("datagrams", node, honest, before).await;
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let honest = HonestClients::start(&cluster).await;
+    let before = memory_mib(&cluster);
+    quic::garbage(&cluster).await;
+    quic::initial_packet_flood(&cluster).await;
+    quic::frame_flood(&cluster).await;
+    quic::constant_migration(&cluster).await;
+    check_and_stop("datagrams", cluster, honest, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_files_are_streamed_without_blocking_others() {
-    let node = NodeProcess::start().await;
-    let honest = HonestClients::start(&node).await;
-    let before = node.memory_mib();
-    large_files::upload_and_download(&node).await;
-    check_and_stop("large", node, honest, before).await;
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let honest = HonestClients::start(&cluster).await;
+    let before = memory_mib(&cluster);
+    large_files::upload_and_download(&cluster).await;
+    check_and_stop("large", cluster, honest, before).await;
 }
 
 /// Asserts that the honest messages were all acknowledged and that memory stayed bounded, then
 /// stops the node.
-async fn check_and_stop(name: &str, node: NodeProcess, honest: HonestClients, before: u64) {
-    let stats = honest.finish(&node).await;
-    let after = node.memory_mib();
-    let peak = node.peak_mib();
+async fn check_and_stop(name: &str, mut cluster: Cluster, honest: HonestClients, before: u64) {
+    let stats = honest.finish(&cluster).await;
+    let after = memory_mib(&cluster);
+    let peak = peak_mib(&cluster);
     println!("{name}: {stats}; node memory {before} MiB before, {after} after, {peak} at peak");
     assert!(after <= before + GROWTH_MIB_MAX, "the node grew from {before} to {after} MiB");
     assert!(peak <= PEAK_MIB_MAX, "peak memory was {peak} MiB");
-    node.stop().await;
+    cluster.stop_node(1).await;
 }

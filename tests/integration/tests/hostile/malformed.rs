@@ -3,11 +3,9 @@
 
 use std::time::Duration;
 
-use tests::{ExternalClient, http, tls, with_timeout};
+use tests::{Cluster, tls, with_timeout};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
-
-use crate::node_process::NodeProcess;
 
 /// Time for the node to close a connection after a protocol violation.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,14 +77,14 @@ pub(crate) fn closes_with(received: &[u8], code: u16) -> bool {
     received.windows(4).any(|part| part == close)
 }
 
-pub(crate) async fn connect_plain(node: &NodeProcess) -> tokio::net::TcpStream {
-    tokio::net::TcpStream::connect(node.plain_address()).await.expect("the node listens")
+pub(crate) async fn connect_plain(cluster: &Cluster) -> tokio::net::TcpStream {
+    tokio::net::TcpStream::connect(cluster.plain_address(1)).await.expect("the node listens")
 }
 
 /// Offers each compression extension. The node must decline it and treat a compressed frame as a
 /// protocol violation.
-pub(crate) async fn offers_compression(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "presser").await;
+pub(crate) async fn offers_compression(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "presser").await;
     for offer in [
         "permessage-deflate",
         "permessage-deflate; client_max_window_bits",
@@ -94,7 +92,7 @@ pub(crate) async fn offers_compression(node: &NodeProcess) {
     ] {
         let offer = format!("Sec-WebSocket-Extensions: {offer}\r\n");
         let (stream, head) =
-            upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), &offer)
+            upgrade_websocket(connect_plain(cluster).await, "text", Some(&attacker.token), &offer)
                 .await;
         assert!(
             !head.to_ascii_lowercase().contains("sec-websocket-extensions"),
@@ -109,10 +107,10 @@ pub(crate) async fn offers_compression(node: &NodeProcess) {
 }
 
 /// Sends request heads, frames and bodies that exceed their limits.
-pub(crate) async fn sends_oversized_input(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "giant").await;
+pub(crate) async fn sends_oversized_input(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "giant").await;
     let head = format!("GET /chat HTTP/1.1\r\nHost: x\r\nX-Long: {}\r\n\r\n", "a".repeat(20 << 20));
-    let received = send_until_closed(connect_plain(node).await, head.as_bytes()).await;
+    let received = send_until_closed(connect_plain(cluster).await, head.as_bytes()).await;
     assert!(
         received.is_empty() || received.starts_with(b"HTTP/1.1 431"),
         "a 20 MiB request head is refused"
@@ -120,25 +118,28 @@ pub(crate) async fn sends_oversized_input(node: &NodeProcess) {
 
     // Unauthenticated clients have a lower limit.
     for (token, limit) in [(Some(&*attacker.token), 1 << 20), (None, 256 << 10)] {
-        let (stream, _) = upgrade_websocket(connect_plain(node).await, "text", token, "").await;
+        let (stream, _) = upgrade_websocket(connect_plain(cluster).await, "text", token, "").await;
         let received = send_until_closed(stream, &masked_frame(0x1, &vec![b'x'; limit + 1])).await;
         assert!(closes_with(&received, 1009), "a frame of more than {limit} bytes is refused");
     }
 
     // A frame header with the largest possible length.
     let (stream, _) =
-        upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
+        upgrade_websocket(connect_plain(cluster).await, "text", Some(&attacker.token), "").await;
     let received =
         send_until_closed(stream, b"\x81\xff\x7f\xff\xff\xff\xff\xff\xff\xff\0\0\0\0").await;
     assert!(closes_with(&received, 1009), "an 8 EiB frame is refused");
 
     let body = format!("{{\"userId\":\"{}\"}}", "x".repeat(4 << 20));
-    let response = http::request(node.plain_address(), "POST", "/v1/users", None, &body).await;
+    let response = cluster
+        .api(1)
+        .try_send("POST /v1/users", &[("Content-Type", "application/json")], body.as_bytes())
+        .await;
     assert_eq!(response.map(|response| response.status), Some(413), "a 4 MiB body is refused");
     let huge_body_head = "POST /v1/users HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n\
                    Content-Length: 1099511627776\r\n\r\n";
     let received = send_until_closed(
-        connect_plain(node).await,
+        connect_plain(cluster).await,
         &[huge_body_head.as_bytes(), &vec![b' '; 1 << 20]].concat(),
     )
     .await;
@@ -146,7 +147,7 @@ pub(crate) async fn sends_oversized_input(node: &NodeProcess) {
 }
 
 /// Sends compressed bodies, which the node must not decompress, and deeply nested JSON.
-pub(crate) async fn sends_bombs(node: &NodeProcess) {
+pub(crate) async fn sends_bombs(cluster: &Cluster) {
     // An empty gzip stream. Its content is irrelevant, because the node must not decode it.
     let gzip = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     for coding in ["gzip", "deflate", "br", "zstd"] {
@@ -156,18 +157,22 @@ pub(crate) async fn sends_bombs(node: &NodeProcess) {
             gzip.len()
         );
         let received =
-            send_until_closed(connect_plain(node).await, &[head.as_bytes(), &gzip].concat()).await;
+            send_until_closed(connect_plain(cluster).await, &[head.as_bytes(), &gzip].concat())
+                .await;
         assert!(received.starts_with(b"HTTP/1.1 4"), "a {coding} body is refused");
     }
     // JSON nested deeply enough to overflow a recursive parser's stack.
     let deep = "[".repeat(200_000);
-    let response = http::request(node.plain_address(), "POST", "/v1/users", None, &deep).await;
+    let response = cluster
+        .api(1)
+        .try_send("POST /v1/users", &[("Content-Type", "application/json")], deep.as_bytes())
+        .await;
     assert_eq!(
         response.map(|response| response.status),
         Some(400),
         "JSON nested 200,000 levels deep is refused"
     );
-    let attacker = ExternalClient::register(node.plain_address(), "digger").await;
+    let attacker = cluster.create_user(1, "digger").await;
     let mut chat = attacker.open_chat().await;
     chat.send_raw(&"{\"payload\":[".repeat(10_000)).await;
     let refusal = chat.next_frame().await;
@@ -177,7 +182,7 @@ pub(crate) async fn sends_bombs(node: &NodeProcess) {
 
 /// Opens a TLS connection that negotiates HTTP/2.
 pub(crate) async fn connect_http_2(
-    node: &NodeProcess,
+    cluster: &Cluster,
 ) -> impl AsyncRead + AsyncWrite + Unpin + Send + use<> {
-    tls::connect(node.client_address(), &node.ca_pem(), "h2", None).await.expect("TLS")
+    tls::connect(cluster.client_address(1), &cluster.ca_pem(), "h2", None).await.expect("TLS")
 }

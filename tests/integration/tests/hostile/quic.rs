@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::frames::{MessageBody, Ping, Send, client_frame, send};
-use tests::{ExternalClient, with_timeout};
+use tests::{Cluster, with_timeout};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use transport::ClientTls;
 
 use crate::honest_clients::{connect_quic, send_frame, wait_for_ack};
-use crate::node_process::NodeProcess;
+use crate::resource_use::memory_mib;
 
 const AMPLIFICATION_MAX: usize = 3;
 /// How long to wait for further responses after everything has been sent.
@@ -41,7 +41,7 @@ async fn count_response_bytes(socket: &UdpSocket) -> usize {
 
 /// Sends random datagrams, some of them with an Initial, Handshake, unknown-version or short
 /// header.
-pub(crate) async fn garbage(node: &NodeProcess) {
+pub(crate) async fn garbage(cluster: &Cluster) {
     let mut seed = 7_u64;
     let mut random_byte = move || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -67,7 +67,7 @@ pub(crate) async fn garbage(node: &NodeProcess) {
         let mut packet = header.to_vec();
         packet.resize_with(length, &mut random_byte);
         // Dropping a packet when the send buffer is full is fine for a flood.
-        let _ = sockets[round % sockets.len()].try_send_to(&packet, node.client_address());
+        let _ = sockets[round % sockets.len()].try_send_to(&packet, cluster.client_address(1));
         sent += packet.len();
         if round % 64 == 0 {
             tokio::task::yield_now().await;
@@ -79,12 +79,12 @@ pub(crate) async fn garbage(node: &NodeProcess) {
 }
 
 /// Replays real Initial packets from many addresses and never completes the handshakes.
-pub(crate) async fn initial_packet_flood(node: &NodeProcess) {
+pub(crate) async fn initial_packet_flood(cluster: &Cluster) {
     const HANDSHAKES: usize = 20;
     const ADDRESSES: usize = 10;
     const ROUNDS_MIN: usize = 3;
     const ROUNDS_MAX: usize = 60;
-    let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate");
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let mut packets = Vec::new();
     for _ in 0..HANDSHAKES {
         // Capture each on its own socket: the first packet starts a handshake, but later ones close
@@ -104,7 +104,7 @@ pub(crate) async fn initial_packet_flood(node: &NodeProcess) {
     let flood = (0..ADDRESSES).map(async |_| {
         let from = bind_socket().await;
         for packet in &packets {
-            from.send_to(packet, node.client_address()).await.expect("sent");
+            from.send_to(packet, cluster.client_address(1)).await.expect("sent");
         }
         let sent: usize = packets.iter().map(Vec::len).sum();
         // The node retransmits an unfinished handshake for a while and then gives up. Each
@@ -130,11 +130,11 @@ pub(crate) async fn initial_packet_flood(node: &NodeProcess) {
 }
 
 /// Sends frames without reading the responses. The node must apply backpressure.
-pub(crate) async fn frame_flood(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "chatterer").await;
-    let tls = Arc::new(ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate"));
-    let mut conn = connect_quic(node, &tls, &attacker.token).await;
-    let before = node.memory_mib();
+pub(crate) async fn frame_flood(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "chatterer").await;
+    let tls = Arc::new(ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate"));
+    let mut conn = connect_quic(cluster, &tls, &attacker.token).await;
+    let before = memory_mib(cluster);
     let flood = async {
         for tag in 0..400_000 {
             let ping = client_frame::Frame::Ping(Ping { tag });
@@ -147,16 +147,16 @@ pub(crate) async fn frame_flood(node: &NodeProcess) {
     };
     // The connection is either closed or blocked; both bound the node's memory.
     let _ = timeout(Duration::from_secs(2), flood).await;
-    assert!(node.memory_mib() <= before + 64, "unread responses do not accumulate");
+    assert!(memory_mib(cluster,) <= before + 64, "unread responses do not accumulate");
 }
 
 /// Chats over a connection whose source address keeps changing, while some of its packets are
 /// replayed from a spoofed address.
-pub(crate) async fn constant_migration(node: &NodeProcess) {
-    let proxy = Arc::new(MigratingProxy::bind(node.client_address()).await);
+pub(crate) async fn constant_migration(cluster: &Cluster) {
+    let proxy = Arc::new(MigratingProxy::bind(cluster.client_address(1)).await);
     let proxy_task = tokio::spawn(Arc::clone(&proxy).run());
-    let attacker = ExternalClient::register(node.plain_address(), "nomad").await;
-    let tls = ClientTls::from_ca_pem(&node.ca_pem()).expect("a valid CA certificate");
+    let attacker = cluster.create_user(1, "nomad").await;
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
     let mut conn = transport::dial::quic(&tls, proxy.address).await.expect("the connection opens");
     let hello =
         proto::frames::Hello { token: attacker.token.clone(), version: 1, ..Default::default() };

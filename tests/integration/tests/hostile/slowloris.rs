@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tests::{ExternalClient, tls};
+use tests::{Cluster, tls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::malformed::{masked_frame, upgrade_websocket};
-use crate::node_process::NodeProcess;
 
 const CONNECTIONS_PER_ATTACK: usize = 16;
 /// The node's longest timeout here is 30 s, so a connection that outlives this has none.
@@ -48,56 +47,57 @@ async fn drip_until_closed(
     }
 }
 
-async fn connect_tcp(node: &NodeProcess) -> TcpStream {
-    TcpStream::connect(node.client_address()).await.expect("the node listens")
+async fn connect_tcp(cluster: &Cluster) -> TcpStream {
+    TcpStream::connect(cluster.client_address(1)).await.expect("the node listens")
 }
 
-async fn connect_tls(node: &NodeProcess) -> impl AsyncRead + AsyncWrite + Unpin + use<> {
-    tls::connect(node.client_address(), &node.ca_pem(), "http/1.1", None).await.expect("TLS")
+async fn connect_tls(cluster: &Cluster) -> impl AsyncRead + AsyncWrite + Unpin + use<> {
+    tls::connect(cluster.client_address(1), &cluster.ca_pem(), "http/1.1", None).await.expect("TLS")
 }
 
-pub(crate) async fn idles_after_connect(node: &NodeProcess) {
+pub(crate) async fn idles_after_connect(cluster: &Cluster) {
     let all = (0..CONNECTIONS_PER_ATTACK)
-        .map(async |_| read_until_closed("an idle connection", connect_tcp(node).await).await);
+        .map(async |_| read_until_closed("an idle connection", connect_tcp(cluster).await).await);
     join_all(all).await;
 }
 
 /// Sends a TLS handshake byte by byte.
-pub(crate) async fn drips_a_handshake(node: &NodeProcess) {
+pub(crate) async fn drips_a_handshake(cluster: &Cluster) {
     // The start of a ClientHello that declares more bytes than will arrive in time.
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0x5a; 500]].concat();
     let all = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
-        drip_until_closed("a slow TLS handshake", connect_tcp(node).await, &hello).await
+        drip_until_closed("a slow TLS handshake", connect_tcp(cluster).await, &hello).await
     });
     join_all(all).await;
 }
 
-pub(crate) async fn idles_after_tls(node: &NodeProcess) {
-    let all = (0..CONNECTIONS_PER_ATTACK)
-        .map(async |_| read_until_closed("an idle TLS connection", connect_tls(node).await).await);
+pub(crate) async fn idles_after_tls(cluster: &Cluster) {
+    let all = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
+        read_until_closed("an idle TLS connection", connect_tls(cluster).await).await
+    });
     join_all(all).await;
 }
 
 /// Sends a request head byte by byte.
-pub(crate) async fn drips_a_request_head(node: &NodeProcess) {
+pub(crate) async fn drips_a_request_head(cluster: &Cluster) {
     let head = b"GET /v1/conversations HTTP/1.1\r\nHost: localhost\r\nX-Slow: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
     let all = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
-        drip_until_closed("a slow request head", connect_tls(node).await, head).await
+        drip_until_closed("a slow request head", connect_tls(cluster).await, head).await
     });
     join_all(all).await;
 }
 
 /// Sends request bodies that stall, and others that arrive byte by byte.
-pub(crate) async fn stalls_in_a_body(node: &NodeProcess) {
+pub(crate) async fn stalls_in_a_body(cluster: &Cluster) {
     let head = "POST /v1/users HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
                 Content-Length: 4000\r\n\r\n{\"userId\":";
     let stall = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
-        let mut stream = connect_tls(node).await;
+        let mut stream = connect_tls(cluster).await;
         stream.write_all(head.as_bytes()).await.expect("the request head is sent");
         read_until_closed("a stalled body", stream).await
     });
     let drip = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
-        let mut stream = connect_tls(node).await;
+        let mut stream = connect_tls(cluster).await;
         stream.write_all(head.as_bytes()).await.expect("the request head is sent");
         drip_until_closed("a slow body", stream, b" ").await
     });
@@ -105,9 +105,9 @@ pub(crate) async fn stalls_in_a_body(node: &NodeProcess) {
 }
 
 /// Sends a WebSocket frame byte by byte instead of authenticating. Expects close code 4401.
-pub(crate) async fn drips_frames_without_a_token(node: &NodeProcess) {
+pub(crate) async fn drips_frames_without_a_token(cluster: &Cluster) {
     let all = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
-        let stream = upgrade_websocket(connect_tls(node).await, "text", None, "").await.0;
+        let stream = upgrade_websocket(connect_tls(cluster).await, "text", None, "").await.0;
         // The start of a 60,000-byte text frame that never completes.
         let received =
             drip_until_closed("a slow frame", stream, &[0x81, 0xfe, 0xea, 0x60, 0, 0, 0, 0, b'{'])
@@ -118,11 +118,13 @@ pub(crate) async fn drips_frames_without_a_token(node: &NodeProcess) {
 }
 
 /// Authenticates and then answers no pings. Expects close code 4408.
-pub(crate) async fn ignores_pings(node: &NodeProcess) {
-    let attacker = ExternalClient::register(node.plain_address(), "mute").await;
+pub(crate) async fn ignores_pings(cluster: &Cluster) {
+    let attacker = cluster.create_user(1, "mute").await;
     let all = (0..CONNECTIONS_PER_ATTACK).map(async |_| {
         let stream =
-            upgrade_websocket(connect_tls(node).await, "text", Some(&attacker.token), "").await.0;
+            upgrade_websocket(connect_tls(cluster).await, "text", Some(&attacker.token), "")
+                .await
+                .0;
         let received = read_until_closed("an unresponsive connection", stream).await;
         assert_eq!(close_code(&received), Some(4408), "closed as unresponsive");
     });
@@ -131,23 +133,23 @@ pub(crate) async fn ignores_pings(node: &NodeProcess) {
 
 /// Opens connections with a tiny receive window that never read, while megabytes of messages are
 /// queued for them.
-pub(crate) async fn never_reads(node: &NodeProcess) {
+pub(crate) async fn never_reads(cluster: &Cluster) {
     const SINKS: usize = 8;
     const MESSAGES: usize = 40;
-    let sink = ExternalClient::register(node.plain_address(), "sink").await;
-    let flood = ExternalClient::register(node.plain_address(), "flood").await;
+    let sink = cluster.create_user(1, "sink").await;
+    let flood = cluster.create_user(1, "flood").await;
     let mut streams = Vec::new();
     for _ in 0..SINKS {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_recv_buffer_size(1024).expect("a small window");
-        let stream = socket.connect(node.plain_address()).await.expect("the node listens");
+        let stream = socket.connect(cluster.plain_address(1)).await.expect("the node listens");
         streams.push(upgrade_websocket(stream, "text", Some(&sink.token), "").await.0);
     }
     // Every connection is due to receive all of these messages.
     let mut chat = flood.open_chat().await;
     let text = "x".repeat(60 << 10);
     for n in 0..MESSAGES {
-        chat.send_text_ok("sink", &format!("big-{n}"), &text).await;
+        chat.send_retrying(chat.message("sink", &format!("big-{n}"), &text)).await;
     }
     // Keep sending pings to appear alive, without reading the responses.
     let all = streams.into_iter().map(async |stream| {

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use proto::frame::{ClientFrame, ServerFrame, VERSION, decode_server_frame, encode_client_frame};
+use proto::frame::{ClientFrame, ServerFrame, VERSION};
 use proto::frames;
-use tests::{SharedCluster, with_timeout};
-use transport::{ClientTls, FramedConnection};
+use tests::{BinaryClient, Cluster, MockServer, advance, cluster_test};
 
-use super::mock_server::MockServer;
 use super::webhooks::register_webhook;
 
 /// Time for a confirmation to reach every replica, and for push jobs that read the state before it
@@ -16,33 +14,18 @@ use super::webhooks::register_webhook;
 const CONFIRMATION_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A binary connection that acts like a browser tab.
-struct Tab(FramedConnection);
+struct Tab(BinaryClient);
 
 impl Tab {
-    async fn write(&mut self, frame: ClientFrame) {
-        let bytes = encode_client_frame(frame);
-        self.0.writer.send(&mut [bytes].into()).await.expect("the connection is open");
-    }
-
-    async fn read(&mut self) -> Option<ServerFrame> {
-        let frame = with_timeout(self.0.reader.next()).await;
-        let frame = frame.expect("the read succeeds").expect("the connection is open");
-        decode_server_frame(frame).expect("a valid frame")
-    }
-
     /// Waits for the next message, and for the commit of its delivery confirmation.
     async fn receive_and_confirm(&mut self) {
-        let message = loop {
-            if let Some(ServerFrame::Deliver(mut deliver)) = self.read().await {
-                break deliver.messages.pop().expect("a message");
-            }
-        };
+        let message = self.0.next_message().await;
         let conversation = message.conversation;
         let seq = message.seq;
         let confirm = frames::Confirm { tag: 1, conversation, seq, ..Default::default() };
-        self.write(ClientFrame::Confirm(confirm)).await;
+        self.0.write(ClientFrame::Confirm(confirm)).await;
         loop {
-            if let Some(ServerFrame::Confirmed(confirmed)) = self.read().await {
+            if let ServerFrame::Confirmed(confirmed) = self.0.next_frame().await {
                 assert_eq!((confirmed.delivered, confirmed.problem), (seq, None));
                 return;
             }
@@ -51,26 +34,24 @@ impl Tab {
 
     /// Returns once the node has handled the frame.
     async fn set_background(&mut self, background: bool) {
-        self.write(ClientFrame::SetBackground(frames::SetBackground { background })).await;
-        self.write(ClientFrame::Ping(frames::Ping { tag: 2 })).await;
-        while !matches!(self.read().await, Some(ServerFrame::Pong(_))) {}
+        self.0.write(ClientFrame::SetBackground(frames::SetBackground { background })).await;
+        self.0.write(ClientFrame::Ping(frames::Ping { tag: 2 })).await;
+        while !matches!(self.0.next_frame().await, ServerFrame::Pong(_)) {}
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn only_messages_received_in_the_background_are_pushed() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "hidden-anna").await;
     let ben = cluster.create_user(2, "hidden-ben").await;
     let cara = cluster.create_user(3, "hidden-cara").await;
     register_webhook(&ben, &server, "/ben").await;
-    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
-    let conn = transport::dial::quic(&tls, cluster.client_address(2)).await;
-    let mut tab = Tab(conn.expect("the connection opens"));
+    let mut tab = Tab(BinaryClient::open(cluster.plain_address(2), None).await);
     let token = ben.token.clone();
     let hello = frames::Hello { token, version: VERSION, background: true, ..Default::default() };
-    tab.write(ClientFrame::Hello(hello)).await;
+    tab.0.write(ClientFrame::Hello(hello)).await;
 
     // A connection in the foreground holds the notification back until the tab has confirmed.
     let foreground = ben.open_chat().await;
@@ -84,7 +65,7 @@ async fn only_messages_received_in_the_background_are_pushed() {
     let mut cara_chat = cara.open_chat().await;
     cara_chat.send_text_ok("hidden-ben", "m1", "hello").await;
     tab.receive_and_confirm().await;
-    tokio::time::sleep(CONFIRMATION_SETTLE_TIME).await;
+    advance(CONFIRMATION_SETTLE_TIME).await;
     tab.set_background(true).await;
     // Cara's message, whose seq is 1, is unread and yet comes neither before nor between these.
     for seq in [2, 3] {

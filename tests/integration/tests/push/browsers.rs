@@ -1,6 +1,8 @@
 //! Tests of Web Push: notifications go through a push service and only the browser can decrypt them
 //! (RFC 8030, 8291, 8292).
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -9,9 +11,14 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{self, ECDSA_P256_SHA256_FIXED};
 use serde_json::{Value, json};
-use tests::{ExternalClient, SharedCluster, with_timeout};
+use tests::{
+    Cluster, ExternalClient, MockReply, MockServer, RecordedRequest, cluster_test, holds_after,
+};
 
-use super::mock_server::{MockReply, MockServer, RecordedRequest};
+use super::webhooks::{RESULT_DELAY, registration_after};
+
+/// Time for a new cluster to create its VAPID key.
+const KEY_CREATION_DELAY: Duration = Duration::from_secs(1);
 
 /// The keys of a browser's push subscription.
 struct MockBrowser {
@@ -85,22 +92,16 @@ fn verify_vapid_claims(request: &RecordedRequest, application_key: &str) -> Valu
     serde_json::from_slice(&BASE64.decode(claims).expect("base64url")).expect("JSON")
 }
 
-/// Polls until the user's node reports the cluster's VAPID public key.
+/// Returns the cluster's VAPID public key, as the user's node reports it.
 async fn application_key(user: &ExternalClient) -> String {
-    with_timeout(async {
-        loop {
-            let list = user.request_ok("GET", "/v1/push", None).await;
-            if let Some(key) = list["applicationServerKey"].as_str() {
-                return key.to_owned();
-            }
-        }
-    })
-    .await
+    let key = async || user.rest().get("/v1/push").await["applicationServerKey"].take();
+    holds_after(KEY_CREATION_DELAY, "the key exists", async || key().await.is_string()).await;
+    key().await.as_str().expect("a key").to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn web_push_is_encrypted_for_the_browser_and_signed_with_vapid() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "brw-anna").await;
     let ben = cluster.create_user(2, "brw-ben").await;
@@ -127,9 +128,9 @@ async fn web_push_is_encrypted_for_the_browser_and_signed_with_vapid() {
     assert_eq!(payload, expected);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn subscription_is_removed_on_logout_or_a_404_from_the_service() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "webend-anna").await;
     let ben = cluster.create_user(2, "webend-ben").await;
@@ -145,19 +146,16 @@ async fn subscription_is_removed_on_logout_or_a_404_from_the_service() {
     assert_eq!(list[0]["deviceId"], json!(ben.device));
     assert_eq!(list[0].get("endpoint"), None, "the endpoint is a secret and is not listed");
 
-    server.queue_replies(&[MockReply::Status(404)]).await;
+    server.queue_replies(&[MockReply::Status(404)]);
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("webend-ben", "m1", "text").await;
     assert_eq!(server.next_request().await.path, "/here");
-    with_timeout(async {
-        while ben.request_ok("GET", "/v1/push", None).await["registrations"] != json!([]) {}
-    })
-    .await;
+    registration_after(RESULT_DELAY, &ben, Value::is_null).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn invalid_subscription_is_refused_with_the_field_name() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let server = MockServer::start().await;
     let ben = cluster.create_user(2, "webbad-ben").await;
     let valid = MockBrowser::new().subscription(&server, "/");

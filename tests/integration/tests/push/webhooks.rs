@@ -1,15 +1,24 @@
 //! Tests of webhooks: signed, ordered delivery, retries after failures and crashes, dead letters,
 //! and replay.
 
+use std::time::Duration;
+
+use chat::UserId;
 use ring::hmac;
 use serde_json::{Value, json};
-use tests::{Cluster, ExternalClient, SharedCluster, http, with_timeout};
-
-use super::mock_server::{MockReply, MockServer, RecordedRequest};
-use crate::process_cluster::ProcessCluster;
+use tests::{
+    Cluster, ExternalClient, MockReply, MockServer, RecordedRequest, RestClient, cluster_test,
+    holds_after,
+};
 
 /// A message text that must not appear in any notification.
 const PRIVATE_TEXT: &str = "meet me at the old mill";
+/// Time for a node to commit the result of an attempt.
+pub(super) const RESULT_DELAY: Duration = Duration::from_secs(1);
+/// With the shipped number of attempts, a notification is given up only after half a day.
+const FOUR_ATTEMPTS: &str = "push.attempts_max = 4";
+/// Time for the grace period of 2 s, and for retries after about 1, 2 and 4 s.
+const FOUR_ATTEMPTS_DELAY: Duration = Duration::from_secs(15);
 
 /// Registers a webhook and returns the response body.
 pub(super) async fn register_webhook(
@@ -29,53 +38,29 @@ async fn first_registration(user: &ExternalClient) -> Value {
     list["registrations"][0].clone()
 }
 
-/// Polls until the user's first registration satisfies `predicate`.
-async fn wait_for_registration(user: &ExternalClient, predicate: impl Fn(&Value) -> bool) -> Value {
-    with_timeout(async {
-        loop {
-            let registration = first_registration(user).await;
-            if predicate(&registration) {
-                return registration;
-            }
-        }
-    })
-    .await
+/// Asserts that the user's first registration satisfies `predicate` after `delay`, and returns it.
+pub(super) async fn registration_after(
+    delay: Duration,
+    user: &ExternalClient,
+    predicate: impl Fn(&Value) -> bool,
+) -> Value {
+    let is_updated = async || predicate(&first_registration(user).await);
+    holds_after(delay, "the registration is updated", is_updated).await;
+    first_registration(user).await
 }
 
 const DEAD_LETTERS_PATH: &str = "/v1/cluster/dead-letters";
 
-/// Returns the only dead letter of a registration, from the cluster API of `node`.
-async fn fetch_dead_letter(
-    cluster: &Cluster,
-    node: u64,
-    operator: &str,
-    registration_id: &str,
-) -> Value {
-    with_timeout(async {
-        loop {
-            let address = cluster.plain_address(node);
-            let (status, response) =
-                http::json(address, "GET", DEAD_LETTERS_PATH, Some(operator), None).await;
-            // This node may not know the operator yet, and on a busy machine a shard leader may
-            // respond late.
-            if status != 200 || response["unresponsiveShards"] != json!([]) {
-                continue;
-            }
-            assert!(
-                !response.to_string().contains("-ben"),
-                "dead letters contain no user names: {response}"
-            );
-            let letters = response["letters"].as_array().expect("a list").iter();
-            let matches_registration =
-                |letter: &&Value| letter["id"].to_string().contains(registration_id);
-            let letters: Vec<&Value> = letters.filter(matches_registration).collect();
-            let [letter] = letters[..] else {
-                panic!("node {node} should list exactly one dead letter: {response}")
-            };
-            return letter.clone();
-        }
-    })
-    .await
+/// Returns the only dead letter, which must belong to the given registration.
+async fn fetch_dead_letter(operator: &RestClient, registration_id: &str) -> Value {
+    let response = operator.get(DEAD_LETTERS_PATH).await;
+    assert_eq!(response["unresponsiveShards"], json!([]));
+    assert!(!response.to_string().contains("-ben"), "it contains no user names: {response}");
+    let [letter] = &response["letters"].as_array().expect("a list")[..] else {
+        panic!("expected exactly one dead letter: {response}")
+    };
+    assert!(letter["id"].to_string().contains(registration_id), "{letter}");
+    letter.clone()
 }
 
 fn is_signed(request: &RecordedRequest, secret: &str) -> bool {
@@ -86,9 +71,9 @@ fn is_signed(request: &RecordedRequest, secret: &str) -> bool {
     hmac::verify(&key, &signed, &signature).is_ok()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn offline_user_gets_one_signed_notification_without_content() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "sign-anna").await;
     let ben = cluster.create_user(2, "sign-ben").await;
@@ -113,7 +98,8 @@ async fn offline_user_gets_one_signed_notification_without_content() {
     // between.
     chat.send_text_ok("sign-ben", "m2", PRIVATE_TEXT).await;
     assert_eq!(server.next_request().await.number_and_seq(), (2, 2));
-    let registration = wait_for_registration(&ben, |registration| registration["done"] == 2).await;
+    let registration =
+        registration_after(RESULT_DELAY, &ben, |registration| registration["done"] == 2).await;
     assert_eq!(
         (&registration["last"], &registration["deadLetters"]),
         (&json!(2), &json!(0)),
@@ -122,9 +108,9 @@ async fn offline_user_gets_one_signed_notification_without_content() {
     assert_eq!(registration.get("secret"), None, "the secret is returned only on registration");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn online_user_is_not_notified_until_they_disconnect() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "there-anna").await;
     let ben = cluster.create_user(2, "there-ben").await;
@@ -147,9 +133,9 @@ async fn online_user_is_not_notified_until_they_disconnect() {
     assert_eq!((request.path.as_str(), request.number_and_seq()), ("/ben", (1, 1)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn delivered_and_own_messages_cause_no_notification() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "reached-anna").await;
     let ben = cluster.create_user(2, "reached-ben").await;
@@ -168,9 +154,9 @@ async fn delivered_and_own_messages_cause_no_notification() {
     assert_eq!(server.next_request().await.number_and_seq(), (1, 3));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn notifications_for_a_burst_of_messages_are_coalesced() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "heap-anna").await;
     let ben = cluster.create_user(2, "heap-ben").await;
@@ -191,18 +177,22 @@ async fn notifications_for_a_burst_of_messages_are_coalesced() {
     assert!(notifications < 50, "{notifications} notifications for 100 messages");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::builder().config(FOUR_ATTEMPTS).start().await;
+    // Created first, because other nodes learn of a new operator slightly later.
+    let ada = cluster.operator().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "dead-anna").await;
     let ben = cluster.create_user(2, "dead-ben").await;
     let id = register_webhook(&ben, &server, "/").await["id"].as_str().expect("an id").to_owned();
-    server.set_default_reply(MockReply::Status(503)).await;
+    server.set_default_reply(MockReply::Status(503));
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("dead-ben", "m1", PRIVATE_TEXT).await;
-    let registration =
-        wait_for_registration(&ben, |registration| registration["deadLetters"] == 1).await;
+    let registration = registration_after(FOUR_ATTEMPTS_DELAY, &ben, |registration| {
+        registration["deadLetters"] == 1
+    })
+    .await;
     assert_eq!(
         (&registration["last"], &registration["done"]),
         (&json!(1), &json!(1)),
@@ -211,10 +201,9 @@ async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
     let attempts = std::iter::from_fn(|| server.try_next_request()).count();
     assert_eq!(attempts, 4, "the configured number of attempts");
 
-    let ada = cluster.create_operator("dead-ada").await;
     let mut letter_ids = Vec::new();
-    for node in 1..=3 {
-        let letter = fetch_dead_letter(&cluster, node, &ada, &id).await;
+    for node in cluster.node_ids() {
+        let letter = fetch_dead_letter(&ada.via(cluster.plain_address(node)), &id).await;
         assert_eq!((&letter["attempts"], &letter["sequence"]), (&json!(4), &json!(1)), "{letter}");
         assert_eq!(letter["reason"], "HTTP status 503");
         letter_ids.push(letter["id"].as_str().expect("an id").to_owned());
@@ -224,38 +213,39 @@ async fn failed_notification_becomes_a_dead_letter_that_can_be_retried() {
         "every node reports the same id: {letter_ids:?}"
     );
 
-    server.set_default_reply(MockReply::Status(204)).await;
-    let retry = format!("{DEAD_LETTERS_PATH}/{}/retry", letter_ids[0]);
-    let node = cluster.plain_address(1);
-    let (status, response) = http::json(node, "POST", &retry, Some(&ada), None).await;
+    server.set_default_reply(MockReply::Status(204));
+    let retry = format!("POST {DEAD_LETTERS_PATH}/{}/retry", letter_ids[0]);
+    let (status, response) = ada.call(&retry, Value::Null).await;
     assert_eq!(status, 204, "{response}");
     assert_eq!(server.next_request().await.number_and_seq(), (2, 1));
-    wait_for_registration(&ben, |registration| {
+    registration_after(RESULT_DELAY, &ben, |registration| {
         registration["done"] == 2 && registration["deadLetters"] == 0
     })
     .await;
     let node = cluster.plain_address(2);
-    let (status, _) = http::json(node, "POST", &retry, Some(&ada), None).await;
+    let (status, _) = ada.via(node).call(&retry, Value::Null).await;
     assert_eq!(status, 404, "it is no longer a dead letter");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn operator_can_discard_a_dead_letter_through_another_node() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::builder().config(FOUR_ATTEMPTS).start().await;
+    // Created first, because other nodes learn of a new operator slightly later.
+    let ada = cluster.operator().await.via(cluster.plain_address(3));
     let server = MockServer::start().await;
     let anna = cluster.create_user(1, "fgt-anna").await;
     let ben = cluster.create_user(2, "fgt-ben").await;
     let id = register_webhook(&ben, &server, "/").await["id"].as_str().expect("an id").to_owned();
-    server.set_default_reply(MockReply::Status(503)).await;
+    server.set_default_reply(MockReply::Status(503));
     anna.open_chat().await.send_text_ok("fgt-ben", "m1", PRIVATE_TEXT).await;
-    wait_for_registration(&ben, |registration| registration["deadLetters"] == 1).await;
-    let ada = cluster.create_operator("fgt-ada").await;
-    let letter = fetch_dead_letter(&cluster, 3, &ada, &id).await;
+    registration_after(FOUR_ATTEMPTS_DELAY, &ben, |registration| registration["deadLetters"] == 1)
+        .await;
+    let letter = fetch_dead_letter(&ada, &id).await;
     let path = format!("{DEAD_LETTERS_PATH}/{}", letter["id"].as_str().expect("an id"));
-    let discard = http::json(cluster.plain_address(3), "DELETE", &path, Some(&ada), None);
-    assert_eq!(with_timeout(discard).await, (204, Value::Null));
+    assert_eq!(ada.call(&format!("DELETE {path}"), Value::Null).await, (204, Value::Null));
     let registration =
-        wait_for_registration(&ben, |registration| registration["deadLetters"] == 0).await;
+        registration_after(RESULT_DELAY, &ben, |registration| registration["deadLetters"] == 0)
+            .await;
     assert_eq!(
         (&registration["last"], &registration["done"]),
         (&json!(1), &json!(1)),
@@ -263,20 +253,20 @@ async fn operator_can_discard_a_dead_letter_through_another_node() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn failed_notification_is_retried_unchanged() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "again-anna").await;
     let ben = cluster.create_user(2, "again-ben").await;
     register_webhook(&ben, &server, "/").await;
-    server.queue_replies(&[MockReply::Status(500), MockReply::Status(404)]).await;
+    server.queue_replies(&[MockReply::Status(500), MockReply::Status(404)]);
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("again-ben", "m1", "text").await;
     for _ in 0..3 {
         assert_eq!(server.next_request().await.number_and_seq(), (1, 1));
     }
-    wait_for_registration(&ben, |registration| registration["done"] == 1).await;
+    registration_after(RESULT_DELAY, &ben, |registration| registration["done"] == 1).await;
     chat.send_text_ok("again-ben", "m2", "text").await;
     assert_eq!(
         server.next_request().await.number_and_seq(),
@@ -285,9 +275,9 @@ async fn failed_notification_is_retried_unchanged() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn replay_resends_notifications_from_a_given_number() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "replay-anna").await;
     let ben = cluster.create_user(2, "replay-ben").await;
@@ -297,7 +287,7 @@ async fn replay_resends_notifications_from_a_given_number() {
     for n in 1..=4 {
         chat.send_text_ok("replay-ben", &format!("m{n}"), "text").await;
         originals.push(server.next_request().await.number_and_seq());
-        wait_for_registration(&ben, |registration| registration["done"] == n).await;
+        registration_after(RESULT_DELAY, &ben, |registration| registration["done"] == n).await;
     }
     let replay = format!("/v1/push/{id}/replay");
     let response = ben.request_ok("POST", &replay, Some(&json!({ "from": 2 }))).await;
@@ -305,7 +295,7 @@ async fn replay_resends_notifications_from_a_given_number() {
     for original in &originals[1..] {
         assert_eq!(server.next_request().await.number_and_seq(), *original);
     }
-    wait_for_registration(&ben, |registration| registration["done"] == 4).await;
+    registration_after(RESULT_DELAY, &ben, |registration| registration["done"] == 4).await;
     let response = ben.request_ok("POST", &replay, Some(&json!({ "from": 5 }))).await;
     assert_eq!(
         response,
@@ -326,23 +316,23 @@ async fn replay_resends_notifications_from_a_given_number() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn webhook_that_responds_with_410_is_removed() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
     let anna = cluster.create_user(1, "gone-anna").await;
     let ben = cluster.create_user(2, "gone-ben").await;
     register_webhook(&ben, &server, "/").await;
-    server.queue_replies(&[MockReply::Status(410)]).await;
+    server.queue_replies(&[MockReply::Status(410)]);
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("gone-ben", "m1", "text").await;
     server.next_request().await;
-    wait_for_registration(&ben, Value::is_null).await;
+    registration_after(RESULT_DELAY, &ben, Value::is_null).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn registrations_are_private_limited_and_validated() {
-    let cluster = SharedCluster::acquire().await;
+    let cluster = Cluster::start().await;
     let server = MockServer::start().await;
     let anna = cluster.create_user(1, "own-push-anna").await;
     let ben = cluster.create_user(2, "own-push-ben").await;
@@ -384,26 +374,26 @@ async fn registrations_are_private_limited_and_validated() {
     assert_eq!(ben.request_err("POST", "/v1/push", Some(&long)).await.1["code"], "too_large");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cluster_test]
 async fn new_leader_resends_an_unacknowledged_notification_unchanged() {
-    let mut nodes = ProcessCluster::start().await;
+    let mut cluster = Cluster::start().await;
     let mut server = MockServer::start().await;
-    let leader = nodes.leader_of("kill-ben").await;
-    let other = 1 + leader % 3;
-    let anna = ExternalClient::register(nodes.plain_address(other), "kill-anna").await;
-    let ben = ExternalClient::register(nodes.plain_address(other), "kill-ben").await;
+    let leader = cluster.leader_of(UserId::parse("kill-ben").expect("valid").slot()).await;
+    let other = cluster.node_ids().find(|node| *node != leader).expect("there are several nodes");
+    let anna = cluster.create_user(other, "kill-anna").await;
+    let ben = cluster.create_user(other, "kill-ben").await;
     register_webhook(&ben, &server, "/").await;
-    server.queue_replies(&[MockReply::NoResponse]).await;
+    server.queue_replies(&[MockReply::NoResponse]);
     let mut chat = anna.open_chat().await;
     chat.send_text_ok("kill-ben", "m1", "text").await;
     let first = server.next_request().await;
     assert_eq!(first.number_and_seq(), (1, 1));
     // Another message must not change the content of notification 1.
     chat.send_text_ok("kill-ben", "m2", "text").await;
-    nodes.kill(leader).await;
+    cluster.kill(leader);
     let second = server.next_request().await;
     assert_eq!(second.json()["conversationId"], first.json()["conversationId"]);
     assert_eq!(second.number_and_seq(), (1, 1), "the same notification with the same number");
     assert_eq!(server.next_request().await.number_and_seq(), (2, 2));
-    wait_for_registration(&ben, |registration| registration["done"] == 2).await;
+    registration_after(RESULT_DELAY, &ben, |registration| registration["done"] == 2).await;
 }

@@ -1,0 +1,193 @@
+//! The virtual backend: an [`EmbeddedNode`] whose disks are in memory and survive its restarts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use node::config::Config;
+use node::{
+    DigestSchedule, EmbeddedNode, Entropy as _, Environment, HttpEnvironment, NodeView,
+    OutgoingHttp, SeededEntropy, SystemEntropy,
+};
+use store::{
+    BlobStore, ExecutionMode, Journal, JournalConfig, MemoryDisk, MemoryTables, SingleBlobDir,
+};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use transport::outgoing;
+
+use super::peer_network::{Network, Transport};
+use crate::net::{self, listen_in_memory};
+use crate::time::TestClock;
+use crate::{RestClient, http};
+
+/// How long the real client waits for the response to an outgoing request.
+const OUTGOING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node in virtual time, across all its runs.
+pub struct VirtualNode {
+    /// The applied state of its Raft groups.
+    pub tables: MemoryTables,
+    /// The files of its assets.
+    pub blobs: MemoryDisk,
+    journal: MemoryDisk,
+    network: Network,
+    run: Option<Run>,
+}
+
+/// A node from its start to its exit.
+struct Run {
+    view: NodeView,
+    journal: Journal,
+    transport: Arc<Transport>,
+    shutdown: CancellationToken,
+    task: JoinHandle<Result<(), node::Error>>,
+}
+
+impl VirtualNode {
+    pub(super) fn new(network: Network) -> Self {
+        let journal = MemoryDisk::new(ExecutionMode::Inline);
+        Self {
+            tables: MemoryTables::new(),
+            blobs: MemoryDisk::default(),
+            journal,
+            network,
+            run: None,
+        }
+    }
+
+    /// Returns direct access to the Raft groups and the rows of the running node.
+    #[must_use]
+    pub fn view(&self) -> &NodeView {
+        &self.run.as_ref().expect("the node is running").view
+    }
+
+    pub(super) fn start(&mut self, config: Config) {
+        std::fs::create_dir_all(&config.data).expect("the directory is writable");
+        // On this thread, the system's entropy follows the test's seed.
+        let seed = || SystemEntropy.next_u64();
+        let transport = Arc::new(self.network.transport(config.node, seed()));
+        let killed = &transport.detached;
+        let journal_config = JournalConfig {
+            segment_bytes: config.storage.segment_bytes,
+            ..JournalConfig::new(u128::from(config.node).to_be_bytes())
+        };
+        let journal = Journal::open(Arc::new(self.journal.clone()), journal_config);
+        let journal = journal.expect("the journal is intact");
+        let environment = Environment {
+            journal: journal.clone(),
+            tables: Arc::new(self.tables.clone()),
+            blobs: blob_store(self.blobs.clone()),
+            raft: raft::Config {
+                threading: raft::ThreadingMode::Simulation,
+                snapshot_entries: config.storage.snapshot_entries,
+                retain_entries: config.storage.keep_entries,
+                ..raft::Config::new(raft::NodeId(config.node))
+            },
+            clock: Arc::new(TestClock),
+            entropy: Arc::new(SeededEntropy::new(seed())),
+            transport: transport.clone(),
+            outgoing: Arc::new(VirtualOutgoing { killed: killed.clone() }),
+            mailboxes: None,
+            remote_events_retention: None,
+            digest_schedule: DigestSchedule::default(),
+        };
+        let plain = config.listen.plain.expect("the builder configures a plain port");
+        let http = HttpEnvironment {
+            clients: listen_in_memory(plain, killed.clone()),
+            operations: listen_in_memory(config.listen.operations, killed.clone()),
+            search_index: blob_store(MemoryDisk::default()),
+        };
+        let config = Config { cheap_passwords: true, ..config };
+        let node = EmbeddedNode::open(config, environment, CancellationToken::new());
+        let node = node.expect("the settings are valid");
+        self.network.attach(&transport, node.peer_handler());
+        let view = node.view();
+        let shutdown = CancellationToken::new();
+        let task = tokio::spawn(node.serve_http(http, shutdown.clone()));
+        self.run = Some(Run { view, journal, transport, shutdown, task });
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// Describes why the node has exited by itself, if it has.
+    pub(super) fn failure(&mut self) -> Option<String> {
+        let run = self.run.take_if(|run| run.task.is_finished())?;
+        self.network.detach(&run.transport);
+        Some(format!("{:?}", futures::FutureExt::now_or_never(run.task)))
+    }
+
+    /// Stops the node as SIGTERM does.
+    pub(super) async fn stop(&mut self) {
+        let run = self.run.as_mut().expect("the node is running");
+        run.shutdown.cancel();
+        (&mut run.task).await.expect("the node did not panic").expect("the node stops cleanly");
+        run.journal.clone().close();
+        store::Tables::flush(&self.tables).expect("memory can be flushed");
+        self.kill();
+    }
+
+    /// Ends the node as SIGKILL does, and loses all unflushed rows. Its tasks wind down later, cut
+    /// off from the network and the disks.
+    pub(super) fn kill(&mut self) {
+        let Some(run) = self.run.take() else { return };
+        self.network.detach(&run.transport);
+        self.journal = self.journal.kill();
+        self.blobs = self.blobs.kill();
+        self.tables = self.tables.crash(0);
+        run.shutdown.cancel();
+    }
+}
+
+impl Drop for VirtualNode {
+    fn drop(&mut self) {
+        if let Some(run) = &self.run {
+            self.network.detach(&run.transport);
+            run.shutdown.cancel();
+        }
+    }
+}
+
+fn blob_store(disk: MemoryDisk) -> BlobStore {
+    BlobStore::new(Arc::new(SingleBlobDir(Arc::new(disk))), None)
+}
+
+/// Sends a node's pushes and webhooks to a [`Listener`](crate::net::Listener) of the test.
+struct VirtualOutgoing {
+    killed: CancellationToken,
+}
+
+impl OutgoingHttp for VirtualOutgoing {
+    fn send(
+        &self,
+        request: outgoing::Request,
+    ) -> BoxFuture<'static, Result<outgoing::Response, outgoing::Error>> {
+        let sending = self.killed.clone().run_until_cancelled_owned(post(request));
+        Box::pin(async move {
+            let response = tokio::time::timeout(OUTGOING_TIMEOUT, sending).await.ok().flatten();
+            response.unwrap_or_else(|| Err(outgoing::Error::Interrupted("timed out".to_owned())))
+        })
+    }
+}
+
+async fn post(request: outgoing::Request) -> Result<outgoing::Response, outgoing::Error> {
+    let unreachable = || outgoing::Error::Unreachable("connection refused".to_owned());
+    let target = request.url.strip_prefix("http://").ok_or_else(unreachable)?;
+    let (address, path) = target.split_once('/').unwrap_or((target, ""));
+    let address = address.parse().map_err(|_| unreachable())?;
+    let stream = net::connect(address).await.map_err(|_| unreachable())?;
+    let headers: Vec<_> = request.headers.iter().map(|(name, value)| (*name, &**value)).collect();
+    let head =
+        RestClient::new(address).head(&format!("POST /{path}"), &headers, request.body.len());
+    let response = http::finish_request(stream, &[head.as_bytes(), &request.body].concat()).await;
+    let closed = || outgoing::Error::Interrupted("connection closed".to_owned());
+    let response = response.ok_or_else(closed)?;
+    let retry_after = response.header("retry-after").and_then(|seconds| seconds.parse().ok());
+    Ok(outgoing::Response {
+        status: response.status,
+        retry_after: retry_after.map(Duration::from_secs),
+        body: response.body.into(),
+    })
+}

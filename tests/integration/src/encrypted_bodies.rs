@@ -1,0 +1,37 @@
+//! Bodies of encrypted messages: arbitrary bytes in MLS framing, which is all that a node checks.
+
+use bytes::Bytes;
+use chat::{ConversationId, Epoch, Handshake, MlsContent};
+use harness::mls_framing;
+use proto::frames::{MessageBody, Sealed, sealed};
+
+fn encrypted_body(epoch: u64, content: sealed::Content) -> MessageBody {
+    MessageBody {
+        sealed: Some(Sealed { epoch, content: Some(content), silent: false }),
+        ..MessageBody::default()
+    }
+}
+
+/// Builds an encrypted message for `epoch`, with `bytes` as its ciphertext.
+#[must_use]
+pub fn ciphertext_body(epoch: u64, bytes: &str) -> MessageBody {
+    encrypted_body(epoch, sealed::Content::Message(Bytes::copy_from_slice(bytes.as_bytes())))
+}
+
+/// Builds a handshake that ends `epoch`, from a sender that knows the membership up to change
+/// number `change`.
+#[must_use]
+pub fn key_change_body(id: ConversationId, epoch: u64, change: u64, label: &str) -> MessageBody {
+    handshake_body(epoch, mls_framing::handshake(id, epoch, change, label.as_bytes()))
+}
+
+/// Builds a body with any handshake, which claims to end `epoch`.
+#[must_use]
+pub fn handshake_body(epoch: u64, handshake: Handshake) -> MessageBody {
+    let sealed = chat::EncryptedPayload {
+        epoch: Epoch(epoch),
+        content: MlsContent::Handshake(handshake),
+        silent: false,
+    };
+    MessageBody { sealed: Some(sealed.into()), ..MessageBody::default() }
+}
