@@ -216,7 +216,8 @@ impl EmbeddedNode {
             };
             let node = self.running.node.clone();
             node.serving_state.send_replace(ServingState::Serving);
-            ready(ClientGateway { api_state, sessions, node });
+            let router = api::router(Arc::clone(&api_state));
+            ready(ClientGateway { router, api_state, sessions, node });
             std::future::pending().await
         };
         tokio::select! {
@@ -510,6 +511,7 @@ impl NodeView {
 /// clone.
 #[derive(Clone)]
 pub struct ClientGateway {
+    router: axum::Router,
     api_state: Arc<ApiState>,
     sessions: Sessions,
     node: NodeHandle,
@@ -556,7 +558,7 @@ impl ClientGateway {
             .header(header::CONTENT_TYPE, "application/json")
             .body(Body::from(body))
             .expect("the caller passes a valid method and path");
-        let router = api::router(Arc::clone(&self.api_state));
+        let router = self.router.clone();
         Box::pin(async move {
             let response = router.oneshot(request).await.expect("the router cannot fail");
             let status = response.status().as_u16();

@@ -5,7 +5,7 @@
 //! nodes. There is no fallback to `index.html` for unknown paths, because the application routes by
 //! URL fragment.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -41,12 +41,13 @@ struct StaticFile {
 
 struct Representation {
     bytes: &'static [u8],
-    etag: ETag,
+    /// Computed at the first request, so that a start does not hash every file.
+    etag: OnceLock<ETag>,
 }
 
 impl Representation {
     fn new(bytes: &'static [u8]) -> Self {
-        Self { bytes, etag: strong_etag(&digest(&SHA256, bytes).as_ref()[..16]) }
+        Self { bytes, etag: OnceLock::new() }
     }
 }
 
@@ -86,6 +87,7 @@ impl StaticFile {
             if self.name.starts_with(HASHED_PREFIX) { CACHE_FOREVER } else { CACHE_REVALIDATE };
         let gzip = self.gzip.as_ref().filter(|_| accepts_gzip(request_headers));
         let Representation { bytes, etag } = gzip.unwrap_or(&self.plain);
+        let etag = etag.get_or_init(|| strong_etag(&digest(&SHA256, bytes).as_ref()[..16]));
         let mut response = match is_not_modified(request_headers, etag) {
             true => StatusCode::NOT_MODIFIED.into_response(),
             false => bytes.into_response(),

@@ -60,7 +60,7 @@ impl Inode {
         let start = usize::try_from(offset).expect("simulated files fit in memory");
         let end = start + bytes.len();
         if self.cached.len() < end {
-            self.cached.resize(end, 0);
+            resize(&mut self.cached, end);
         }
         self.cached[start..end].copy_from_slice(bytes);
         if end > start {
@@ -70,11 +70,11 @@ impl Inode {
 
     pub(super) fn set_len(&mut self, len: u64) {
         let len = usize::try_from(len).expect("simulated files fit in memory");
-        self.cached.resize(len, 0);
+        resize(&mut self.cached, len);
     }
 
     pub(super) fn sync(&mut self) {
-        self.durable.resize(self.cached.len(), 0);
+        resize(&mut self.durable, self.cached.len());
         for block in std::mem::take(&mut self.dirty) {
             let range = unit_range(block, BLOCK_BYTES, self.cached.len());
             self.durable[range.clone()].copy_from_slice(&self.cached[range]);
@@ -97,7 +97,7 @@ impl Inode {
 
     pub(super) fn lose_power(&mut self, rng: &mut SplitMix) {
         if self.durable.len() != self.cached.len() && rng.below(2) == 1 {
-            self.durable.resize(self.cached.len(), 0);
+            resize(&mut self.durable, self.cached.len());
         }
         for block in std::mem::take(&mut self.dirty) {
             let fate = rng.below(3);
@@ -120,4 +120,10 @@ impl Inode {
 fn unit_range(number: usize, size: usize, limit: usize) -> std::ops::Range<usize> {
     let start = (number * size).min(limit);
     start..(start + size).min(limit)
+}
+
+/// Truncates or extends with zeros. Unoptimised, `Vec::resize` writes one byte at a time.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.append(&mut vec![0; len - bytes.len()]);
 }
