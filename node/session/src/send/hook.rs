@@ -118,8 +118,27 @@ impl HookClient {
         if !(200..300).contains(&response.status) {
             return Err(format!("HTTP status {}", response.status));
         }
-        proto::json::from_slice(&response.body).map_err(|error| format!("invalid answer: {error}"))
+        parse_verdict(&response.body)
     }
+}
+
+/// Reads the body of a 2xx answer.
+///
+/// A hook may quote the sender in its reason. The sender can then make the answer too long to be read
+/// whole, or invalid JSON, so neither may fail open. For the same reason, the error quotes nothing.
+fn parse_verdict(body: &[u8]) -> Result<HookVerdict, String> {
+    #[derive(serde::Deserialize)]
+    struct WithoutReason {
+        allow: bool,
+    }
+
+    proto::json::from_slice(body).or_else(|_| match proto::json::from_slice(body) {
+        Ok(WithoutReason { allow }) => Ok(HookVerdict { allow, reason: None }),
+        Err(error) if !error.is_data() && body.trim_ascii_start().starts_with(b"{") => {
+            Ok(HookVerdict { allow: false, reason: None })
+        }
+        Err(_) => Err("the answer is not a JSON object with the boolean `allow`".to_owned()),
+    })
 }
 
 fn count(outcome: &'static str) {
@@ -276,5 +295,27 @@ fn text_by(author: &UserId, device: DeviceId, text: &str) -> HookMessage {
         custom: None,
         system: false,
         encrypted: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_that_cannot_be_read_does_not_turn_a_rejection_into_a_failure() {
+        let allows = |body: &str| parse_verdict(body.as_bytes()).ok().map(|verdict| verdict.allow);
+        for body in [
+            r#"{"allow":false,"reason":"half an emoji \ud83d"}"#,
+            r#"{"allow":false,"reason":{"word":"bad"}}"#,
+            r#"{"allow":false,"reason":"an "unescaped" quote"}"#,
+            r#"{"reason":"cut off at the size lim"#,
+        ] {
+            assert_eq!(allows(body), Some(false), "{body}");
+        }
+        assert_eq!(allows(r#"{"allow":true,"reason":7}"#), Some(true));
+        for body in ["", "OK", "<html>", "{}", r#"{"allow":"yes"}"#] {
+            assert_eq!(allows(body), None, "{body}");
+        }
     }
 }
