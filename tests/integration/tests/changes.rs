@@ -452,8 +452,8 @@ async fn reactions_per_message_are_limited_until_one_is_removed() {
     let anna = cluster.create_user(1, "face-anna").await;
     let names: Vec<String> = (1..=REACTIONS_MAX).map(|n| format!("face-{n}")).collect();
     let mut others = Vec::new();
-    for batch in names.chunks(CONCURRENT_REQUESTS) {
-        others.extend(join_all(batch.iter().map(|name| cluster.create_user(1, name))).await);
+    for name in &names {
+        others.push(cluster.create_user(1, name).await);
     }
     let members: Vec<&str> = names.iter().map(String::as_str).collect();
     create_group(&anna, "face-group", &members, "since_join").await;

@@ -1101,15 +1101,17 @@ async fn create_invitations(world: &World) -> BTreeMap<CallerKind, String> {
 /// Creates a session for each caller that the cases may use up: of the caller's own user, or of a
 /// new user if it has none.
 async fn create_spare_sessions(world: &World) -> BTreeMap<CallerKind, ExternalClient> {
-    let sessions = CallerKind::ALL.map(async |caller| {
+    let mut sessions = BTreeMap::new();
+    // One at a time: a node refuses sign-ins that queue for too long.
+    for caller in CallerKind::ALL {
         let node = world.cluster.plain_address(world.node_for(caller));
         let session = match caller.user() {
             Some(user) => ExternalClient::log_in(node, user, "spare").await,
             None => ExternalClient::register(node, &format!("az-spare-{caller:?}")).await,
         };
-        (caller, session)
-    });
-    join_all(sessions).await.into_iter().collect()
+        sessions.insert(caller, session);
+    }
+    sessions
 }
 
 async fn check_case(
