@@ -3,7 +3,7 @@
 //!
 //! A crate calls `planted::bug(Bug::X)` at the line where the fault is injected. Without the
 //! `planted` feature this is a constant `false`, and the faulty branch is compiled out. With it,
-//! the one bug named by the environment variable [`ENV_VAR`], or passed to [`activate`], is active
+//! the one bug named by the environment variable [`ENV_VAR`], or passed to `activate`, is active
 //! in the whole process.
 //!
 //! Builds with the feature are for tests only. This crate only lists the bugs and does not depend
