@@ -32,9 +32,13 @@ impl TokenBucket {
         bucket
     }
 
-    /// Switches to a new rate. The time at which the bucket is full again does not change.
-    pub fn set_rate(&mut self, per_second: u64, burst: u64) {
-        *self = Self { full_at: self.full_at, ..Self::new(per_second, burst) };
+    /// Switches to a new rate. The tokens that are missing come back at the faster of the two rates,
+    /// so that neither a higher nor a lower limit makes a caller wait longer for them.
+    pub fn set_rate(&mut self, now: Instant, per_second: u64, burst: u64) {
+        let full_in = self.full_in(now);
+        let missing = full_in.as_secs_f64() * self.per_second as f64;
+        *self = Self::new(per_second, burst);
+        self.full_at = Some(now + full_in.min(self.refill_time(missing)));
     }
 
     /// Returns the time until the bucket is full.
@@ -102,6 +106,14 @@ mod tests {
             assert_eq!(bucket.try_take(now + wait), Ok(()));
             assert_eq!(bucket.available(now + Duration::from_secs(3600)), 500);
         }
+    }
+
+    #[test]
+    fn raised_limit_admits_a_throttled_caller_at_once() {
+        let now = Instant::now();
+        let mut bucket = TokenBucket::empty(1, 60, now);
+        bucket.set_rate(now, 1000, 100);
+        assert_eq!(bucket.available(now), 40);
     }
 
     #[test]

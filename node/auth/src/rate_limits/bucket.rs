@@ -31,9 +31,8 @@ impl SharedBucket {
         Self(Mutex::new(TokenBucket::new(rate.per_second.into(), rate.burst.into())))
     }
 
-    /// Switches to a new rate. The time at which the bucket is full again does not change.
     fn set_rate(&self, rate: RateLimit) {
-        self.0.lock().set_rate(rate.per_second.into(), rate.burst.into());
+        self.0.lock().set_rate(Instant::now(), rate.per_second.into(), rate.burst.into());
     }
 
     /// Takes one token.

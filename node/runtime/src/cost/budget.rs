@@ -193,7 +193,7 @@ impl Budgets {
         for buckets in table.by_payer.iter().filter_map(|(_, budget)| budget.buckets.as_ref()) {
             let Buckets { cpu, peak_cpu, log, .. } = &mut *buckets.lock();
             for (bucket, rate) in [cpu, peak_cpu, log].into_iter().zip(rates(limits)) {
-                bucket.set_rate(rate.per_second.into(), rate.burst.into());
+                bucket.set_rate(Instant::now(), rate.per_second.into(), rate.burst.into());
             }
         }
     }
