@@ -33,7 +33,7 @@ mod upgrade;
 use std::sync::Arc;
 
 use api::problems::{self, ApiError};
-use api::{ApiState, cors, throttle};
+use api::{ApiState, bearer_token, cors, throttle};
 use auth::rate_limits::RequestClass;
 use axum::Router;
 use axum::extract::FromRequestParts;
@@ -176,16 +176,16 @@ impl FromRequestParts<Arc<AdminState>> for Operator {
 
     async fn from_request_parts(
         request: &mut RequestParts,
-        _admin: &Arc<AdminState>,
+        admin: &Arc<AdminState>,
     ) -> Result<Self, ApiError> {
-        match request.extensions.get() {
-            Some(Payer::Operator(name)) => Ok(Self(name.clone())),
-            _ => {
-                let detail =
-                    "an operator token is required; create one with `synod operator claim`";
-                Err(Problem::new(ProblemCode::Unauthenticated, detail).into())
-            }
-        }
+        let name = match (request.extensions.get(), bearer_token(&request.headers)) {
+            (Some(Payer::Operator(name)), _) => Some(name.clone()),
+            // The operator may be newer than this node's copy of the cluster config.
+            (Some(Payer::Address(_)), Some(token)) => admin.api.api_keys.operator(token).await?,
+            _ => None,
+        };
+        let detail = "an operator token is required; create one with `synod operator claim`";
+        Ok(Self(name.ok_or_else(|| Problem::new(ProblemCode::Unauthenticated, detail))?))
     }
 }
 

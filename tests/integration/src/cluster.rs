@@ -409,10 +409,7 @@ impl Cluster {
         operator.ok("PATCH /v1/cluster/settings", json!({ name: value })).await;
         for node in self.node_ids().filter(|node| self.is_running(*node)) {
             let operator = operator.via(self.plain_address(node));
-            // A node that lags may not know the operator yet.
-            let is_set = async || {
-                operator.call("GET /v1/cluster/settings", Value::Null).await.1[name] == value
-            };
+            let is_set = async || operator.get("/v1/cluster/settings").await[name] == value;
             wait_until("the node has the setting", is_set).await;
         }
     }

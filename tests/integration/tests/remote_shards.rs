@@ -22,10 +22,6 @@ async fn start_with_gateways() -> Cluster {
     let mut cluster = Cluster::start().await;
     let operator = cluster.operator().await.via(cluster.plain_address(REPLICAS[0])).retrying();
     // A node checks an operator's token against its own copy of the cluster config.
-    holds_after(Duration::from_secs(1), "the node knows the operator", async || {
-        operator.call("GET /v1/cluster", Value::Null).await.0 == 200
-    })
-    .await;
     let set_state = async |state: &str| {
         for node in GATEWAYS {
             let request = format!("POST /v1/cluster/nodes/{node}/state");
