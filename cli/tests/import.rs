@@ -31,7 +31,7 @@ async fn import_survives_the_death_of_a_node_and_stores_nothing_twice() {
     let home = TestHome::new();
     let (mut cluster, [api, ..]) = start_default_cluster::<3>(&home);
     cluster.wait_for_voters(3);
-    let backend = api.with_token(&create_api_key(&cluster, "backend", &[])).retrying();
+    let backend = api.with_token(&create_api_key(&cluster, "backend", &[]));
     let mut lines =
         Vec::from(["ann", "bob", "guest"].map(|id| json!({ "type": "user", "userId": id })));
     lines.push(

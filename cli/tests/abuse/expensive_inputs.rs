@@ -85,7 +85,10 @@ impl Inputs<'_> {
             loop {
                 // An earlier input may have left a debt, or a backlog in the shards.
                 match self.target.rest.with_token(token).send(&request, &self.headers, body).await {
-                    HttpResponse { status: 429 | 503, .. } => sleep(RETRY_PAUSE).await,
+                    HttpResponse { status: 429, .. } => sleep(RETRY_PAUSE).await,
+                    busy if busy.status == 503 && busy.json()["code"] == "overloaded" => {
+                        sleep(RETRY_PAUSE).await
+                    }
                     response => return response,
                 }
             }
