@@ -28,7 +28,7 @@
 //!
 //! The digest and the chain value outlive the content. The random [`Salt`] is erased with the
 //! content, so neither can be used to confirm a guess at it (decision 0050). The unsalted hash is
-//! never served: it identifies retries, and is erased with the content too. It excludes the
+//! never served: it identifies retries, and is not stored either. It excludes the
 //! client's timestamp, because a retry may carry a new one.
 //!
 //! Every field is length-prefixed or has a fixed length, so two different messages never have the
@@ -136,9 +136,9 @@ impl Digest {
         Self(hash.finalize().into())
     }
 
-    /// Computes the digest that identifies retries of an edit, deletion or reaction. It outlives
-    /// the message, so it excludes the text of an edit: see [`Digest::from_edit`].
-    pub(crate) fn from_op(seq: Seq, op: &MessageOp) -> Self {
+    /// Computes the digest that identifies retries of an edit, deletion or reaction. It excludes
+    /// the content of an edit. That of a reaction would confirm a guess, and must not be stored.
+    pub fn from_op(seq: Seq, op: &MessageOp) -> Self {
         let (kind, reaction) = match op {
             MessageOp::Edit(_) => (1, ""),
             MessageOp::Delete => (2, ""),

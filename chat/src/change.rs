@@ -44,7 +44,7 @@ pub enum ChangeKind {
     Edited {
         /// The edited message.
         seq: Seq,
-        /// The new text; `None` if the message has since been deleted or has expired.
+        /// The text after the edit; `None` if the message has since been deleted or has expired.
         text: Option<String>,
         /// The other fields that the edit replaced.
         metadata: MetadataEdit,
@@ -58,7 +58,8 @@ pub enum ChangeKind {
     Reacted {
         /// The message reacted to.
         seq: Seq,
-        /// The reaction; an empty string removes it.
+        /// The reaction; an empty string removes it. A stored reaction reads as empty once it has
+        /// been replaced or removed, or its message is gone.
         reaction: String,
     },
     /// The group was renamed.
@@ -112,13 +113,10 @@ impl ChangeKind {
         matches!(self, Self::Edited { .. } | Self::Deleted { .. })
     }
 
-    /// Drops the text of an edit when its message is deleted or expires, and that of a reaction when
-    /// its author is erased.
+    /// Drops the content of an edit when its message is deleted or expires.
     pub fn erase(&mut self) {
-        match self {
-            Self::Edited { text, metadata, .. } => (*text, *metadata) = Default::default(),
-            Self::Reacted { reaction, .. } => reaction.clear(),
-            _ => {}
+        if let Self::Edited { text, metadata, .. } = self {
+            (*text, *metadata) = Default::default();
         }
     }
 }
@@ -126,7 +124,7 @@ impl ChangeKind {
 /// The accumulated edits, deletion and reactions of one message, stored beside the original.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagePatch {
-    /// The current text, if the message was edited and not deleted.
+    /// The current text, if an edit has replaced it and the message is not deleted.
     pub text: Option<String>,
     /// The other fields that edits have replaced.
     pub metadata: MetadataEdit,
@@ -155,6 +153,17 @@ pub struct Reaction {
 }
 
 impl MessagePatch {
+    /// Returns whether the message has been edited and is not deleted.
+    pub fn is_edited(&self) -> bool {
+        self.text.is_some() || (!self.edits.is_empty() && self.deleted.is_none())
+    }
+
+    /// Returns the reaction that `change` has set, if it is still its author's current one.
+    pub fn reaction_set_by(&self, change: &Change) -> Option<&str> {
+        let current = self.reactions.get(&change.by)?;
+        (current.change == change.number).then_some(current.text.as_str())
+    }
+
     /// Makes `body`, as it was sent, read as it does after the edits.
     pub fn apply_to(&self, body: &mut Body) {
         let MetadataEdit { custom, mentions } = self.metadata.clone();
@@ -207,7 +216,7 @@ pub enum MessageOp {
 impl MessageOp {
     /// Returns the edit that replaces only the text.
     pub fn edit(text: impl Into<String>) -> Self {
-        Self::Edit(MessageEdit { text: Some(text.into()), metadata: MetadataEdit::default() })
+        Self::Edit(MessageEdit { text: Some(text.into()), ..MessageEdit::default() })
     }
 
     pub(crate) fn metadata(&self) -> Option<&MetadataEdit> {
@@ -225,6 +234,9 @@ pub struct MessageEdit {
     pub text: Option<String>,
     /// The other fields.
     pub metadata: MetadataEdit,
+    /// Set only in log entries of 0.1, which store and charge the text and the given fields even if
+    /// they do not change.
+    pub stores_unchanged: bool,
 }
 
 impl MessageEdit {
@@ -307,6 +319,8 @@ pub struct ChangeWriteSet {
     pub dedup: Option<ChangeDedupRecord>,
     /// The target message's new patch, if the change concerns a message.
     pub patch: Option<MessagePatch>,
+    /// For an edit: its text is the one that the message had before, and must not be stored again.
+    pub keeps_text: bool,
     /// For a deletion: the message without its content, which replaces the stored row.
     pub erased_message: Option<Arc<Message>>,
     /// For a deletion: earlier edits whose text must be dropped with [`ChangeKind::erase`].

@@ -242,6 +242,8 @@ pub struct SendMessage {
 pub struct PrefetchedRows {
     /// For a send: the record of an earlier message with the same device and message id, if any.
     pub prior_send: Option<SendDedupRecord>,
+    /// The stored mentions of that message.
+    pub prior_mentions: BTreeSet<UserId>,
     /// For a send that refers to assets: the conversation's grant epoch.
     pub grant_epoch: GrantEpoch,
     /// For every command: the blocks between the two users of a direct conversation.
@@ -263,7 +265,7 @@ pub struct PrefetchedRows {
     pub target_header: Option<MessageHeader>,
     /// The summary of the target's patch.
     pub target_summary: Option<PatchSummary>,
-    /// The target's patch. It stands for its summary.
+    /// The target's patch, which may lack the edited text and metadata. It stands for its summary.
     pub target_patch: Option<MessagePatch>,
     /// For an expiry: all messages to expire, in ascending order.
     pub expiring: Vec<MessageWithPatch>,
@@ -290,6 +292,6 @@ pub struct SendDedupRecord {
     pub at: Timestamp,
     /// The sender order assigned to the message.
     pub order: OrderNumber,
-    /// The unsalted hash of its body; `None` once the message has been deleted or has expired.
+    /// The unsalted hash of its stored body; `None` once the message has been deleted or has expired.
     pub digest: Option<Digest>,
 }

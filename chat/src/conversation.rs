@@ -686,8 +686,7 @@ fn assert_expired(before: &HeadBefore, after: &ConversationHead, applied: &Apply
     };
     assert!(before.expired < after.expired && after.expired == expired.up_to);
     assert!(applied.writes.head && applied.writes.message.is_none());
-    let is_blank = |message: &crate::message::Message| message.body.text.is_empty();
-    assert!(expired.messages.iter().all(|message| message.erased.is_some() && is_blank(message)));
+    assert_eq!(expired.removed.len() as u64, after.expired.0 - before.expired.0);
 }
 
 fn refused(refusal: Refusal) -> ApplyResult {

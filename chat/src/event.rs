@@ -141,8 +141,6 @@ pub struct WriteSet {
     pub cursor: Option<DeviceId>,
     /// The user whose [`MemberHistory`](crate::MemberHistory) changed.
     pub member_history: Option<UserId>,
-    /// An earlier reaction to blank with [`ChangeKind::erase`](crate::ChangeKind::erase).
-    pub erased_reaction: Option<ChangeNumber>,
 }
 
 /// The rows to write when messages expire.
@@ -150,10 +148,10 @@ pub struct WriteSet {
 pub struct ExpiryWriteSet {
     /// All messages up to this seq have expired.
     pub up_to: Seq,
-    /// Erased versions of the messages that still had content, which replace the stored rows.
-    pub messages: Vec<Arc<Message>>,
-    /// The messages whose patches must be deleted.
-    pub removed_patches: Vec<Seq>,
+    /// The messages to delete, with their patches.
+    pub removed: Vec<Seq>,
+    /// The hash chain after message `up_to`, from which the remaining messages are verified.
+    pub checkpoint: crate::Chain,
     /// Edits of the expired messages, whose text must be dropped with
     /// [`ChangeKind::erase`](crate::ChangeKind::erase).
     pub erased_edits: Vec<ChangeNumber>,

@@ -1,9 +1,10 @@
-//! Message fingerprints: short hashes of message ids, with which a send names its predecessor.
+//! Short hashes of message ids: one with which a send names its predecessor, and one that finds retries.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::id::MessageId;
+use crate::slot::ConversationId;
 
 /// The first 6 bytes of the SHA-256 of a message id, big-endian (`docs/reference/protocol.md`,
 /// "Sender order"). 48 bits fit a JavaScript number. Only messages of one device in one
@@ -19,6 +20,20 @@ impl Fingerprint {
     pub fn from_id(id: &MessageId) -> Self {
         let hash = Sha256::digest(id.as_str().as_bytes());
         Self(hash.iter().take(6).fold(0, |sum, byte| (sum << 8) | u64::from(*byte)))
+    }
+}
+
+/// The first 80 bits of the SHA-256 of a conversation id and a message id. Two ids of one device with
+/// the same hash count as one id (decision 0094).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MessageIdHash(pub [u8; 10]);
+
+impl MessageIdHash {
+    /// Hashes `id` for use in `conversation`.
+    pub fn new(conversation: ConversationId, id: &MessageId) -> Self {
+        let hash = Sha256::new().chain_update(conversation.as_bytes());
+        let hash = hash.chain_update(id.as_str()).finalize();
+        Self(std::array::from_fn(|index| hash[index]))
     }
 }
 

@@ -88,7 +88,7 @@ pub use event::{
     ApplyResult, Event, ExpiryWriteSet, ListTarget, MemberDeparture, OutboxOp, WriteSet,
 };
 pub use feed::{EventSubject, EventType, FeedEvent, UserSummary, conversation_events, user_event};
-pub use fingerprint::Fingerprint;
+pub use fingerprint::{Fingerprint, MessageIdHash};
 pub use id::{DeviceId, GroupId, IdError, MessageId, UserId};
 pub use key_backup::{
     BackupEntryId, BackupEntryWrite, BackupKeyId, BackupSize, KeyBackup, KeyBackupCommand,

@@ -130,7 +130,7 @@ pub struct Message {
     pub body: Body,
     /// The conversation's hash chain after this message.
     pub chain: Chain,
-    /// For a deleted or expired message: the salted digest of the erased content.
+    /// For a deleted message: the salted digest of the erased content.
     pub erased: Option<Digest>,
 }
 

@@ -77,7 +77,8 @@ impl PrefetchedRows {
         derived.or_else(|| self.target_summary.clone()).ok_or(TargetPart::Summary)
     }
 
-    pub(crate) fn patch(&self) -> Option<&MessagePatch> {
+    /// Returns the target's patch, from whichever field has it.
+    pub fn patch(&self) -> Option<&MessagePatch> {
         self.target.as_ref().map(|target| &target.patch).or(self.target_patch.as_ref())
     }
 }

@@ -330,8 +330,8 @@ impl Harness {
         }
     }
 
-    /// Checks that only messages past the retention period expire, and that their digests and chain
-    /// values are unchanged.
+    /// Checks that only messages past the retention period expire, and that the checkpoint is
+    /// the chain value of the last.
     fn compare_expiry(
         &mut self,
         before: Option<&Conversation>,
@@ -350,12 +350,10 @@ impl Harness {
         assert_eq!(matches!(applied.outcome, Outcome::Refused(_)), refused, "{up_to} at {at}");
         let Some(expired) = &applied.writes.expired else { return };
         assert_eq!(expired.up_to, up_to);
+        assert!(expired.removed.iter().map(|seq| seq.0).eq(self.model.expired + 1..=up_to.0));
         self.model.expired = up_to.0;
-        for erased in &expired.messages {
-            let original = &self.model.messages[usize::try_from(erased.seq.0).expect("small") - 1];
-            assert!(erased.body.text.is_empty() && erased.digest() == original.digest());
-            assert_eq!(erased.chain, original.chain);
-        }
+        let last = &self.model.messages[usize::try_from(up_to.0).expect("small") - 1];
+        assert_eq!(expired.checkpoint, last.chain);
         let machine = self.machine.as_ref().expect("it exists");
         for user in machine.members.keys() {
             assert!(machine.visible_from(user) > Some(up_to), "expired messages are not visible");

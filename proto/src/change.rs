@@ -175,7 +175,7 @@ pub(crate) fn reactions_to_wire(patch: &MessagePatch) -> Vec<frames::Reaction> {
 impl frames::MessageState {
     /// Builds the edit, deletion and reaction state of `message` from its patch.
     pub fn from_patch(message: &Message, patch: &MessagePatch) -> frames::MessageState {
-        let body_changed = patch.text.is_some() || message.erased.is_some();
+        let body_changed = patch.is_edited() || message.erased.is_some();
         frames::MessageState {
             edited_at_ms: patch.edited_at.0,
             edits: u32::try_from(patch.edits.len()).expect("the number of edits is bounded"),

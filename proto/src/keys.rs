@@ -26,8 +26,8 @@ mod ranges;
 
 use bytes::Bytes;
 use chat::{
-    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushAddress, PushId,
-    REPORTS_SLOT, Seq, UserId, WEBHOOK_SLOT,
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, MessageIdHash,
+    PushAddress, PushId, REPORTS_SLOT, Seq, UserId, WEBHOOK_SLOT,
 };
 use cluster_config::GroupId;
 
@@ -76,11 +76,13 @@ keys! {
 
     // Messages.
 
-    /// A message.
+    /// The hash chain after a conversation's last expired message: 32 bytes.
+    ChainCheckpoint, chain_checkpoint = [0x18 (id: ConversationId)];
+    /// A message that has not expired.
     Message, message, decode_message = [0x20 (id: ConversationId) (seq: Seq)];
     /// The seq of a device's message id. It deduplicates retried sends, without a time window.
     MessageRef, message_ref, decode_message_ref =
-        [0x30 (id: ConversationId) (message: &MessageId) (device: DeviceId)];
+        [0x30 (id: ConversationId) (message: MessageIdHash) (device: DeviceId)];
     /// An empty row which records that a message refers to an asset, until the message is deleted
     /// or expires.
     Attachment, attachment, decode_attachment =
@@ -117,6 +119,8 @@ keys! {
     Change, change, decode_change = [0x50 (id: ConversationId) 0x00 (number: ChangeNumber)];
     /// The edits, deletion and reactions of a message.
     MessagePatch, patch, decode_patch = [0x50 (id: ConversationId) 0x01 (seq: Seq)];
+    /// The current value of an edited field. It follows the rest of its message's patch.
+    EditedField, edited_field = [0x50 (id: ConversationId) 0x01 (seq: Seq) (field: EditableField)];
     /// The number of a device's change id. It deduplicates retried changes, without a time window.
     ChangeRef, change_ref, decode_change_ref =
         [0x50 (id: ConversationId) 0x02 (change: &MessageId) (device: DeviceId)];
@@ -220,6 +224,22 @@ pub fn decode_staging(key: &[u8]) -> Result<(GroupId, &[u8]), DecodeError> {
     let layout = Kind::Staging.layout();
     let [group, final_key] = layout.split(key).ok_or_else(|| layout.mismatch())?;
     Ok((layout.decode::<GroupId>(group)?, final_key.bytes))
+}
+
+/// A field of a message that an edit can replace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EditableField {
+    /// The text.
+    Text = 0,
+    /// The application's data.
+    Custom = 1,
+    /// The mentioned users.
+    Mentions = 2,
+}
+
+impl EditableField {
+    /// All fields, in the order of their keys.
+    pub const ALL: [Self; 3] = [Self::Text, Self::Custom, Self::Mentions];
 }
 
 /// Identifies an audit record. Records are ordered by time, then by their place in the log.

@@ -47,6 +47,7 @@ pub mod frames;
 pub mod json;
 pub mod keys;
 pub mod log;
+pub mod migration;
 pub mod mls;
 mod outcome;
 pub mod peer;

@@ -25,7 +25,8 @@ pub use asset::{
     encode_upload,
 };
 pub use change::{
-    decode_change, decode_change_ref, decode_patch, encode_change, encode_change_ref, encode_patch,
+    ChangeRef, StoredChange, TextSource, decode_change, decode_change_ref, decode_patch,
+    encode_change, encode_change_ref, encode_patch, take_edited_field,
 };
 pub use conversation::{
     GroupInfo, decode_channel_member, decode_cursor, decode_group_info, decode_head, decode_member,
@@ -42,7 +43,10 @@ pub use group_name::{decode_group_name, encode_group_name};
 pub(crate) use group_name::{group_origin_from_wire, group_origin_to_wire};
 pub(crate) use key_backup::{backup_key_from_wire, backup_key_to_wire};
 pub use key_backup::{decode_key_backup, encode_key_backup};
-pub use message::{decode_message, decode_message_ref, encode_message, encode_message_ref};
+pub use message::{
+    MessageRef, decode_chain_checkpoint, decode_message, decode_message_ref,
+    encode_chain_checkpoint, encode_message, encode_message_ref,
+};
 pub use moderation::{
     decode_block_list_entry, decode_blocks, decode_departure, decode_last_report,
     decode_open_reports, decode_report, decode_revoked_invitations, encode_block_list_entry,

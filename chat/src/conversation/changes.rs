@@ -20,8 +20,8 @@ use super::blocks::check_not_blocked;
 use super::{Conversation, ConversationKind, Role, channel, outcome_only};
 use crate::chain::Digest;
 use crate::change::{
-    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp, MessagePatch,
-    MetadataEdit, Reaction,
+    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageEdit, MessageOp,
+    MessagePatch, MetadataEdit, Reaction,
 };
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
@@ -133,12 +133,15 @@ fn text_digest(op: &MessageOp, prefetched: &PrefetchedRows) -> Result<Option<Dig
 }
 
 fn duplicate_or_conflict(
+    conversation: &Conversation,
     command: &ChangeMessage,
     prior: &ChangeDedupRecord,
     prefetched: &PrefetchedRows,
 ) -> Result<Outcome, TargetPart> {
     if prior.digest != Digest::from_op(command.seq, &command.op)
-        || text_digest(&command.op, prefetched)?.is_some_and(|text| Some(text) != prior.text_digest)
+        || (command.seq > conversation.head.expired
+            && text_digest(&command.op, prefetched)?
+                .is_some_and(|text| Some(text) != prior.text_digest))
     {
         return Ok(Outcome::Conflict(Conflict::ChangeIdUsed));
     }
@@ -156,7 +159,12 @@ fn check(
     prefetched: &PrefetchedRows,
 ) -> Result<(), Stop> {
     if let Some(prior) = &prefetched.prior_change {
-        return Err(Stop::Decided(duplicate_or_conflict(command, prior, prefetched)?));
+        return Err(Stop::Decided(duplicate_or_conflict(
+            conversation,
+            command,
+            prior,
+            prefetched,
+        )?));
     }
     let is_deletion = command.op == MessageOp::Delete;
     conversation.check_member(&command.by)?;
@@ -256,15 +264,15 @@ pub(super) fn accept(
         let target = prefetched.target.as_ref().filter(|target| target.message.seq == seq);
         &target.expect("the caller prefetched the right message").message
     };
+    let mut keeps_text = false;
     let kind = match op {
         MessageOp::Edit(edit) => {
-            let text = edit.text.as_ref().or(patch.text.as_ref());
-            let text = Some(text.unwrap_or(&message().body.text).clone());
-            let mut metadata = edit.metadata.clone();
-            if let Some(mentions) = &mut metadata.mentions {
-                mentions.retain(|user| conversation.is_member(user));
-            }
-            ChangeKind::Edited { seq, text, metadata }
+            let mut current = message().body.clone();
+            patch.apply_to(&mut current);
+            let metadata = changed_metadata(conversation, edit, &current);
+            let text = edit.text.as_ref().unwrap_or(&current.text);
+            keeps_text = !edit.stores_unchanged && *text == current.text;
+            ChangeKind::Edited { seq, text: Some(text.clone()), metadata }
         }
         MessageOp::Delete => ChangeKind::Deleted { seq },
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
@@ -274,7 +282,7 @@ pub(super) fn accept(
         MessageOp::Delete => patch.edits.clone(),
         MessageOp::Edit(_) | MessageOp::React(_) => Vec::new(),
     };
-    update_patch(&mut patch, &change);
+    update_patch(&mut patch, &change, keeps_text);
     let text = text_digest(op, prefetched).expect("an edit has its message");
     let dedup = digest.map(|digest| ChangeDedupRecord {
         number: change.number,
@@ -287,6 +295,7 @@ pub(super) fn accept(
         dedup,
         erased_message: patch.deleted.map(|_| Arc::new(erase(message()))),
         patch: Some(patch),
+        keeps_text,
         erased_edits,
     };
     ApplyResult {
@@ -297,15 +306,33 @@ pub(super) fn accept(
     }
 }
 
-fn update_patch(patch: &mut MessagePatch, change: &Change) {
+/// Returns the fields besides the text that `edit` stores, for a message that reads as `current`.
+fn changed_metadata(
+    conversation: &Conversation,
+    edit: &MessageEdit,
+    current: &Body,
+) -> MetadataEdit {
+    let mut metadata = edit.metadata.clone();
+    if let Some(mentions) = &mut metadata.mentions {
+        mentions.retain(|user| conversation.is_member(user));
+    }
+    if !edit.stores_unchanged {
+        metadata.custom.take_if(|custom| *custom == current.custom);
+        metadata.mentions.take_if(|mentions| *mentions == current.mentions);
+    }
+    metadata
+}
+
+fn update_patch(patch: &mut MessagePatch, change: &Change, keeps_text: bool) {
     match &change.kind {
         ChangeKind::Edited { text, metadata, .. } => {
-            patch.text.clone_from(text);
+            let text = text.as_ref().filter(|_| !keeps_text);
+            patch.text = text.cloned().or(patch.text.take());
             let MetadataEdit { custom, mentions } = metadata.clone();
             patch.metadata.custom = custom.or(patch.metadata.custom.take());
             patch.metadata.mentions = mentions.or(patch.metadata.mentions.take());
             patch.edits.push(change.number);
-            patch.edit_bytes += (text.as_ref().map_or(0, String::len) + metadata.byte_len()) as u64;
+            patch.edit_bytes += (text.map_or(0, String::len) + metadata.byte_len()) as u64;
             patch.edited_at = change.at;
         }
         ChangeKind::Deleted { .. } => {
@@ -334,7 +361,7 @@ fn update_patch(patch: &mut MessagePatch, change: &Change) {
 
 /// The message without its content and salt. The other fields that the hash chain covers stay,
 /// including the digest, so that the chain can still be verified.
-pub(super) fn erase(message: &Message) -> Message {
+fn erase(message: &Message) -> Message {
     let client_timestamp = message.body.client_timestamp.clone();
     Message {
         erased: Some(message.digest()),

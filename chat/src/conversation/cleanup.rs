@@ -30,8 +30,7 @@ pub enum CleanupCommand {
         /// The message to delete.
         seq: Seq,
     },
-    /// Removes a user's reaction from a message, and erases its text from the change log entry
-    /// `change`.
+    /// Removes a user's reaction from a message.
     EraseReaction {
         /// The user who reacted.
         user: UserId,
@@ -163,17 +162,15 @@ pub(super) fn apply(
         {
             refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) })
         }
-        (CleanupCommand::EraseReaction { user, seq, change }, Some(patch)) => {
+        (CleanupCommand::EraseReaction { user, seq, .. }, Some(patch)) => {
             // An expiry earlier in the batch may have dropped the patch.
             let is_current = seq > conversation.head.expired && patch.reactions.contains_key(&user);
             let removal = MessageOp::React(String::new());
             let removal = CheckedChange { by: &user, seq, op: &removal, digest: None };
-            let mut applied = match is_current {
+            match is_current {
                 true => changes::accept(conversation, id, at, removal, prefetched),
                 false => no_op(conversation),
-            };
-            applied.writes.erased_reaction = Some(change);
-            applied
+            }
         }
         (CleanupCommand::CloseDirect { user }, _) => close_direct(conversation, user),
         (CleanupCommand::DeleteDirect, _) => match conversation.head.kind {

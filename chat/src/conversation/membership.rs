@@ -356,6 +356,7 @@ pub(super) fn group_changed(
         change: Arc::clone(&change),
         dedup: None,
         patch: None,
+        keeps_text: false,
         erased_message: None,
         erased_edits: Vec::new(),
     };

@@ -2,8 +2,8 @@
 //!
 //! Messages do not expire on their own, because replicas that read their own clocks would diverge.
 //! The leader proposes an expiry command, which is checked against the timestamp in the log.
-//! Expired messages are erased for all members, even if some devices never received them. The seq
-//! and the fields covered by the hash chain remain; the content does not.
+//! Expired messages are erased for all members, even if some devices never received them. Only what
+//! the answer to a retry needs remains, and one checkpoint of the hash chain.
 //!
 //! In a direct conversation neither user may erase the other's history, so a message keeps the
 //! period that it was sent with. Expired messages are then not a prefix of the history. The head
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::{self, append_change, erase};
+use super::changes::{self, append_change};
 use super::{
     Conversation, ConversationHead, ConversationKind, Role, head_info, outcome_only, refused,
 };
@@ -146,6 +146,7 @@ pub(super) fn set(
         change: Arc::clone(&change),
         dedup: None,
         patch: None,
+        keeps_text: false,
         erased_message: None,
         erased_edits: Vec::new(),
     };
@@ -197,11 +198,10 @@ pub(super) fn expire(
     }
     conversation.head.retention_spans.retain(|span| !span.is_finished());
     let retention = pending != conversation.head.pending_retention();
-    let intact = prefetched.expiring.iter().filter(|stored| stored.message.erased.is_none());
     let expired = ExpiryWriteSet {
         up_to,
-        messages: intact.map(|stored| Arc::new(erase(&stored.message))).collect(),
-        removed_patches: prefetched.expiring.iter().map(|stored| stored.message.seq).collect(),
+        checkpoint: last.message.chain,
+        removed: prefetched.expiring.iter().map(|stored| stored.message.seq).collect(),
         erased_edits: prefetched
             .expiring
             .iter()

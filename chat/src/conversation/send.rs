@@ -46,7 +46,7 @@ pub(super) fn send(
     command: SendMessage,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    if let Some(info) = find_duplicate(&command, prefetched.prior_send.as_ref()) {
+    if let Some(info) = find_duplicate(state.as_ref(), &command, prefetched) {
         return outcome_only(Outcome::Duplicate(info));
     }
     match state {
@@ -60,10 +60,22 @@ pub(super) fn send(
 
 /// Returns the original commit info if the command is a retry: same device, message id and body,
 /// and no conflicting order. An erased body cannot be compared, so any body matches it.
-fn find_duplicate(command: &SendMessage, prior: Option<&SendDedupRecord>) -> Option<CommitInfo> {
-    let prior = prior?;
+fn find_duplicate(
+    conversation: Option<&Conversation>,
+    command: &SendMessage,
+    prefetched: &PrefetchedRows,
+) -> Option<CommitInfo> {
+    let prior = prefetched.prior_send?;
+    // The first attempt lost its mentions of non-members. A mention that it lacks is therefore a
+    // difference only if that user is known to have been a member then.
+    let mut body = command.body.clone();
+    body.mentions.retain(|user| {
+        let member = conversation.and_then(|it| it.members.get(user));
+        prefetched.prior_mentions.contains(user)
+            || member.is_some_and(|it| it.joined_at < prior.seq)
+    });
     let same_order = command.order.is_none_or(|order| order == prior.order);
-    let same = same_order && prior.digest.is_none_or(|digest| digest == command.body.digest());
+    let same = same_order && prior.digest.is_none_or(|digest| digest == body.digest());
     same.then(|| CommitInfo {
         seq: prior.seq,
         at: prior.at,
@@ -261,12 +273,8 @@ pub(super) fn accept(
         chain: conversation.head.chain,
         erased: None,
     };
-    // Retries are compared with the body as requested, while the chain covers the body as stored.
-    let request_digest = message.body.digest();
-    let digest = match retain_member_mentions(conversation, &mut message.body) {
-        true => request_digest,
-        false => message.body.digest(),
-    };
+    message.body.mentions.retain(|user| conversation.is_member(user));
+    let digest = message.body.digest();
     if conversation.head.last_seq == Seq(0) || !planted::bug(planted::Bug::ChainNotExtended) {
         message.chain = conversation
             .head
@@ -289,8 +297,7 @@ pub(super) fn accept(
     let at = message.at;
     let info =
         CommitInfo { seq, at, order, delivered: reached, read: reached, ..CommitInfo::default() };
-    let dedup =
-        SendDedupRecord { seq: message.seq, at: message.at, order, digest: Some(request_digest) };
+    let dedup = SendDedupRecord { seq: message.seq, at: message.at, order, digest: Some(digest) };
     let message = Arc::new(message);
     ApplyResult {
         outcome: Outcome::Accepted(info),
@@ -338,11 +345,4 @@ fn activate_sender(conversation: &mut Conversation, message: &Message) -> BTreeS
         }
         _ => BTreeSet::new(),
     }
-}
-
-/// Drops mentions of non-members. Returns `true` if none was dropped.
-fn retain_member_mentions(conversation: &Conversation, body: &mut Body) -> bool {
-    let mentioned = body.mentions.len();
-    body.mentions.retain(|user| conversation.is_member(user));
-    body.mentions.len() == mentioned
 }

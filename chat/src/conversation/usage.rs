@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Conversation;
-use crate::change::{ChangeKind, MessageWithPatch};
+use crate::change::{ChangeKind, ChangeWriteSet, MessageWithPatch};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, OutboxOp};
 use crate::id::UserId;
@@ -120,7 +120,7 @@ pub(super) fn update_usage(
         adjust_row(payer, added, 0);
     }
     if let Some(written) = &writes.change {
-        adjust_row(payer.unwrap_or(&written.change.by), change_bytes(&written.change.kind), 0);
+        adjust_row(payer.unwrap_or(&written.change.by), change_bytes(written), 0);
         if let (Some(_), Some(target)) = (&written.erased_message, &prefetched.target) {
             adjust_row(&target.message.sender, 0, erasable_bytes(target));
         }
@@ -151,17 +151,18 @@ fn content_bytes(body: &Body) -> u64 {
     (body.byte_len() + body.mentions.iter().map(|user| user.as_str().len()).sum::<usize>()) as u64
 }
 
-/// The bytes that deleting or expiring a message frees. Its rows stay, and so do those of reactions.
+/// The bytes that deleting or expiring a message frees. The overhead of its rows is not refunded.
 fn erasable_bytes(stored: &MessageWithPatch) -> u64 {
     content_bytes(&stored.message.body) + stored.patch.edit_bytes
 }
 
 /// A deletion is free: there is at most one per message, and it must never raise the usage.
-fn change_bytes(kind: &ChangeKind) -> u64 {
-    match kind {
+fn change_bytes(written: &ChangeWriteSet) -> u64 {
+    match &written.change.kind {
         ChangeKind::Deleted { .. } => 0,
         ChangeKind::Edited { text: Some(text), metadata, .. } => {
-            ROW_OVERHEAD_BYTES + (text.len() + metadata.byte_len()) as u64
+            let text_bytes = if written.keeps_text { 0 } else { text.len() };
+            ROW_OVERHEAD_BYTES + (text_bytes + metadata.byte_len()) as u64
         }
         ChangeKind::Reacted { reaction: text, .. } | ChangeKind::Renamed { name: text } => {
             ROW_OVERHEAD_BYTES + text.len() as u64

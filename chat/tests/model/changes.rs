@@ -53,6 +53,7 @@ impl ChangeStep {
 #[derive(Default)]
 pub(crate) struct ChangeModel {
     all: Vec<Change>,
+    same_text_edits: Vec<ChangeNumber>,
     requests: Vec<(ChangeMessage, ChangeNumber)>,
     dedup_records: Vec<(DeviceId, MessageId, ChangeDedupRecord)>,
 }
@@ -85,9 +86,11 @@ impl ChangeModel {
         for change in self.all.iter().filter(|change| change.kind.seq() == Some(seq)) {
             match &change.kind {
                 ChangeKind::Edited { text, .. } => {
-                    patch.text.clone_from(text);
+                    if !self.same_text_edits.contains(&change.number) {
+                        patch.text.clone_from(text);
+                        patch.edit_bytes += text.as_deref().map_or(0, str::len) as u64;
+                    }
                     patch.edits.push(change.number);
-                    patch.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
                     patch.edited_at = change.at;
                 }
                 ChangeKind::Deleted { .. } => {
@@ -118,8 +121,16 @@ impl ChangeModel {
         let same = |(other, _): &&(ChangeMessage, ChangeNumber)| {
             (other.device, &other.change_id) == (request.device, &request.change_id)
         };
+        // The text of an edit cannot be compared once its message has expired.
+        let has_expired = before.is_some_and(|it| request.seq <= it.head.expired);
+        let is_retry_of = |other: &ChangeMessage| match (&other.op, &request.op) {
+            (MessageOp::Edit(_), MessageOp::Edit(_)) if has_expired => other.seq == request.seq,
+            _ => other == request,
+        };
         match self.requests.iter().find(same) {
-            Some((other, number)) if other == request => return ChangeOutcome::Duplicate(*number),
+            Some((other, number)) if is_retry_of(other) => {
+                return ChangeOutcome::Duplicate(*number);
+            }
             Some(_) => return ChangeOutcome::Conflict,
             None => {}
         }
@@ -175,6 +186,11 @@ impl ChangeModel {
         };
         assert_eq!(actual, expected, "{request:?}");
         if let Some(writes) = &applied.writes.change {
+            let target = self.target(messages, request.seq).expect("a changed message exists");
+            let text = target.patch.text.unwrap_or_else(|| target.message.body.text.clone());
+            if request.op == MessageOp::edit(text) {
+                self.same_text_edits.push(writes.change.number);
+            }
             self.requests.push((request.clone(), writes.change.number));
             let info = writes.dedup.expect("a message change has a dedup record");
             self.dedup_records.push((request.device, request.change_id.clone(), info));

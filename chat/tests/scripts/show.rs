@@ -209,8 +209,7 @@ fn rows(writes: &WriteSet) -> Option<String> {
     rows.extend(writes.change.iter().flat_map(|change| change_rows(change)));
     rows.extend(writes.retention.then(|| "retention".to_owned()));
     if let Some(expired) = &writes.expired {
-        rows.extend(expired.messages.iter().map(|one| format!("message {} erased", one.seq)));
-        rows.extend(expired.removed_patches.iter().map(|seq| format!("patch {seq} removed")));
+        rows.extend(expired.removed.iter().map(|seq| format!("message {seq} removed")));
         rows.extend(expired.erased_edits.iter().map(|number| format!("change {number} erased")));
     }
     rows.extend(writes.members.iter().map(|user| format!("member {user}")));
@@ -221,7 +220,6 @@ fn rows(writes: &WriteSet) -> Option<String> {
     rows.extend(writes.sender_state.map(|device| format!("sender state {}", device.0)));
     rows.extend(writes.cursor.map(|device| format!("cursor {}", device.0)));
     rows.extend(writes.member_history.as_ref().map(|user| format!("record of {user}")));
-    rows.extend(writes.erased_reaction.map(|number| format!("change {number} erased")));
     (!rows.is_empty()).then(|| format!("  rows: {}", rows.join(", ")))
 }
 

@@ -363,6 +363,9 @@ impl World {
             Command::Send(message) => {
                 let key = (id, message.device, message.message_id.clone());
                 prefetched.prior_send = self.send_dedup.get(&key).copied();
+                let prior = prefetched.prior_send.and_then(|it| self.messages.get(&(id, it.seq)));
+                prefetched.prior_mentions =
+                    prior.map(|it| it.body.mentions.clone()).unwrap_or_default();
             }
             Command::CreateGroup { group, .. } => {
                 prefetched.name_taken = self.users.contains_key(&user(group.as_str()));
@@ -377,6 +380,9 @@ impl World {
             }
             Command::Cleanup(command) => {
                 let seq = command.target().unwrap_or_default();
+                let expired = self.conversations.get(&id).map_or(Seq(0), |it| it.head.expired);
+                prefetched.target_patch =
+                    (Seq(1)..=expired).contains(&seq).then(MessagePatch::default);
                 prefetched.target =
                     self.messages_in_range(id, Seq(seq.0.saturating_sub(1)), seq).pop();
             }
@@ -428,18 +434,13 @@ impl World {
                 assert_eq!(erased.digest(), digest, "erasing preserves the digest");
             }
         }
-        for erased in applied.writes.expired.iter().flat_map(|expired| &expired.messages) {
-            let before = self.messages.insert((id, erased.seq), Arc::clone(erased));
-            let digest = before.expect("an expired message was stored before").digest();
-            assert_eq!(erased.digest(), digest, "erasing preserves the digest");
-        }
-        for seq in applied.writes.expired.iter().flat_map(|expired| &expired.removed_patches) {
+        for seq in applied.writes.expired.iter().flat_map(|expired| &expired.removed) {
+            self.messages.remove(&(id, *seq)).expect("an expired message was stored before");
             self.patches.remove(&(id, *seq));
         }
         if let (Some(message), Some(dedup)) = (&applied.writes.message, applied.writes.dedup) {
             let key = (id, message.device, message.message_id.clone());
-            let Command::Send(send) = command else { panic!("only sends store a message") };
-            assert_eq!(dedup.digest, Some(send.body.digest()));
+            assert_eq!(dedup.digest, Some(message.body.digest()));
             self.messages.insert((id, message.seq), Arc::clone(message));
             self.send_dedup.insert(key, dedup);
         }

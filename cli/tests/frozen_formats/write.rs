@@ -174,6 +174,10 @@ impl Writer {
         self.act("bob", "PUT /v1/conversations/team/read", json!({ "sequence": 3 }));
         self.act("ann", "PUT /v1/groups/team/retention", json!({ "days": 365 }));
 
+        self.act("bob", "POST /v1/groups", json!({ "groupId": "brief", "members": [] }));
+        self.send("bob", "soon expired", json!({ "groupId": "brief" }));
+        self.act("bob", "PUT /v1/groups/brief/retention", json!({ "seconds": 1 }));
+
         self.send("bob", "hello", json!({ "receiverId": "ann" }));
         self.act("ann", "PUT /v1/conversations/bob/retention", json!({ "days": 30 }));
         for flag in ["bob/pin", "team/mute", "crowd/archive"] {
@@ -245,9 +249,13 @@ impl Writer {
         assert!(found.contains(LAST_SECRET), "{found}");
     }
 
-    /// Waits until the deleted user, the ended device and the withdrawn file are cleaned up, and the
-    /// push is given up.
+    /// Waits until the deleted user, the ended device and the withdrawn file are cleaned up, the
+    /// push is given up, and a message has expired.
     fn wait_for_background_work(&self) {
+        let history = resolve("GET /v1/conversations/brief/messages");
+        eventually("the message has expired", || {
+            self.site.call(&history, &self.api_key, Some("bob"), b"")["expiredUpTo"] == 1
+        });
         self.wait_for_metric("synod_cleanup_passes_total{result=\"complete\"}", 2);
         self.wait_for_metric("synod_assets_expired_total", 1);
         self.wait_for_metric("synod_push_dead_letters_total{kind=\"webhook\"}", 1);

@@ -90,7 +90,11 @@ async fn react(
 ) -> bool {
     let conv = shared.conv_refs[request.chat];
     let device = shared.slots[request.actor].device;
-    let hash = payload_hash(shared.population.actors[request.actor].user.as_str(), &request.name);
+    // A replaced reaction loses its text, so a change is identified by its author and message.
+    let hash = payload_hash(
+        shared.population.actors[request.actor].user.as_str(),
+        &request.seq.to_string(),
+    );
     let context = OpContext { process, node: 0, transport: OpTransport::Rest };
     let record = |kind, number, code: Option<&str>| {
         let error = code.map(|code| shared.recorder.error_code(code));
@@ -186,12 +190,11 @@ async fn read_changes(
         };
         for change in page["changes"].as_array().into_iter().flatten() {
             let by = change["by"].as_str();
-            let reaction = change["reaction"].as_str();
-            let (Some(by), Some(reaction)) = (by, reaction) else { continue };
+            let Some(by) = by.filter(|_| change["reaction"].is_string()) else { continue };
             let conv = shared.conv_refs[chat];
-            let hash = payload_hash(by, reaction);
             let number = change["change"].as_u64().unwrap_or(0);
             let seq = change["sequence"].as_u64().unwrap_or(0);
+            let hash = payload_hash(by, &seq.to_string());
             let what = ChangeKind::Reacted;
             shared.recorder.record_observation(
                 replica,

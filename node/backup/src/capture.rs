@@ -452,6 +452,8 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Attachment(..)
         | Key::Change(..)
         | Key::MessagePatch(..)
+        | Key::EditedField(..)
+        | Key::ChainCheckpoint(_)
         | Key::ChangeRef(..)
         | Key::Retention(_)
         | Key::GroupInfo(_)

@@ -161,6 +161,8 @@ impl StateChecker<'_> {
             | Key::Reply(..)
             | Key::Change(..)
             | Key::MessagePatch(..)
+            | Key::EditedField(..)
+            | Key::ChainCheckpoint(_)
             | Key::ChangeRef(..)
             | Key::Retention(_)
             | Key::GroupCustom(_)
@@ -240,7 +242,7 @@ impl StateChecker<'_> {
         match key {
             Key::Head(id) => {
                 let head = row::decode_head(value)?;
-                let seq = Seq(0);
+                let seq = head.expired;
                 let change = ChangeNumber(0);
                 let progress = ConversationProgress {
                     head,
@@ -252,6 +254,7 @@ impl StateChecker<'_> {
                 self.conversations.insert(id, progress);
                 self.report.conversations += 1;
             }
+            Key::ChainCheckpoint(id) => self.start_chain(id, row::decode_chain_checkpoint(value)?),
             Key::Message(id, seq) => self.check_message(id, seq, value)?,
             Key::Change(id, number) => self.check_change(id, number, value)?,
             Key::Usage(id, _) | Key::ChannelUsage(id, _) => {
@@ -271,12 +274,12 @@ impl StateChecker<'_> {
                 self.require_seq_exists(id, delivered, "a user record");
             }
             Key::MessageRef(id, ..) => {
-                let message_seq = row::decode_message_ref(value)?.seq;
+                let message_seq = row::decode_message_ref(value)?.seq();
                 self.require_seq_exists(id, message_seq, "a message id index entry");
             }
             Key::Attachment(id, _, seq) => self.require_seq_exists(id, seq, "an attachment"),
             Key::Reply(id, _, seq) => self.require_seq_exists(id, seq, "a reply index entry"),
-            Key::MessagePatch(id, seq) => {
+            Key::MessagePatch(id, seq) | Key::EditedField(id, seq, _) => {
                 row::decode_patch(value)?;
                 self.require_seq_exists(id, seq, "a message patch");
             }
@@ -345,6 +348,13 @@ impl StateChecker<'_> {
             other => self.add_problem(format_args!("unexpected key {other:?} in a slot")),
         }
         Ok(())
+    }
+
+    fn start_chain(&mut self, id: ConversationId, checkpoint: Chain) {
+        match self.conversations.get_mut(&id) {
+            Some(progress) => progress.chain = checkpoint,
+            None => self.require_conversation(id, "a chain checkpoint"),
+        }
     }
 
     fn check_message(

@@ -157,6 +157,25 @@ fn missing_or_altered_message_is_reported() {
 }
 
 #[test]
+fn chain_is_verified_from_the_checkpoint_after_expired_messages() {
+    let id = direct();
+    for expired in [2, 5] {
+        let tables = valid_tables();
+        let chain_at = |seq| {
+            let value = tables.get(&keys::message(id, seq)).expect("readable").expect("present");
+            row::decode_message(id, seq, &value).expect("valid").chain
+        };
+        let checkpoint = row::encode_chain_checkpoint(&chain_at(Seq(expired)));
+        let head = ConversationHead { expired: Seq(expired), ..head(chain_at(Seq(5))) };
+        put(&*tables, keys::head(id), row::encode_head(&head));
+        (1..=expired).for_each(|seq| remove(&*tables, keys::message(id, Seq(seq))));
+        assert!(run_check(&*tables).problems[0].contains("chain"), "the checkpoint is missing");
+        put(&*tables, keys::chain_checkpoint(id), checkpoint);
+        assert_eq!(run_check(&*tables).problems, Vec::<String>::new());
+    }
+}
+
+#[test]
 fn dangling_references_are_reported() {
     let no_account = problems_after(|tables| remove(tables, keys::user(&user("ben"))));
     assert!(no_account[0].contains("a member without an account"), "{no_account:?}");

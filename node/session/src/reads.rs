@@ -65,7 +65,7 @@ impl Query for ReadMessages {
     fn run(&self, shard: &LocalShard) -> Result<Option<StoredPage>, QueryError> {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
-        let visible_from = history::visible_from(&head, &member);
+        let mut visible_from = history::visible_from(&head, &member);
         let after = self.after.max(Seq(visible_from.0 - 1)).max(head.imported);
         let before = Some(head.last_seq.next());
         let imported = head.imported;
@@ -73,6 +73,11 @@ impl Query for ReadMessages {
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
         let MessageScan { messages, patches, .. } =
             MessageScan::read_page(shard, self.id, range, head.has_patches(), PAGE_BYTES_MAX)?;
+        let first = messages.first().map_or(head.last_seq.next(), |first| first.seq);
+        if first.0 - 1 > after.0 {
+            // Messages have expired since the head was read.
+            visible_from = visible_from.max(shard.expired_up_to(self.id)?.next().min(first));
+        }
         let statuses = match self.with_status {
             true => Box::new(DeliveryStatuses::read(shard, &messages)?),
             false => Box::default(),
@@ -164,7 +169,8 @@ impl Query for ReadOwnMessages {
     fn run(&self, shard: &LocalShard) -> Result<OwnMessages, QueryError> {
         let before = Some(self.up_to.next());
         let direction = Direction::NewestFirst;
-        let range = MessageRange { after: self.after, before, limit: self.limit, direction };
+        let after = self.after.max(shard.expired_up_to(self.id)?);
+        let range = MessageRange { after, before, limit: self.limit, direction };
         let MessageScan { mut messages, is_partial, .. } =
             MessageScan::read(shard, self.id, range, PAGE_BYTES_MAX)?;
         let read_count = messages.len();

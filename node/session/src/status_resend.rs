@@ -134,7 +134,8 @@ fn newest_own(
 ) -> Result<Option<Seq>, StoreError> {
     let before = Some(up_to.next());
     let direction = Direction::NewestFirst;
-    let range = MessageRange { after: Seq(0), before, limit: LOOKBACK_MAX as usize, direction };
+    let after = replica.expired_up_to(id)?;
+    let range = MessageRange { after, before, limit: LOOKBACK_MAX as usize, direction };
     Ok(find_message(replica, id, range, |message| message.sender == *user)?.map(|own| own.seq))
 }
 

@@ -25,6 +25,7 @@ mod applied;
 mod apply_run;
 mod asset_state;
 mod cache;
+mod content;
 mod event;
 mod executor;
 mod feed;

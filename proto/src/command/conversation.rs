@@ -154,6 +154,7 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
         device: change.device.0,
         change_id: change.change_id.as_str().to_owned(),
         seq: change.seq.0,
+        omits_unchanged: matches!(&change.op, MessageOp::Edit(edit) if !edit.stores_unchanged),
         op: Some(match &change.op {
             MessageOp::Edit(edit) => {
                 match (edit.text.clone(), change::metadata_to_wire(&edit.metadata)) {
@@ -357,16 +358,21 @@ pub(super) fn from_wire(
 
 fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage, DecodeError> {
     use log::change_message::Op as Wire;
+    let stores_unchanged = !change.omits_unchanged;
     Ok(ChangeMessage {
         by: convert::user("change_message.by", &change.by)?,
         device: convert::device("change_message.device", change.device)?,
         change_id: convert::message_id("change_message.change_id", &change.change_id)?,
         seq: Seq(change.seq),
         op: match change.op.ok_or_else(|| DecodeError::missing("change_message.op"))? {
-            Wire::Edit(text) => MessageOp::edit(text),
+            Wire::Edit(text) => MessageOp::Edit(MessageEdit {
+                text: Some(text),
+                stores_unchanged,
+                ..MessageEdit::default()
+            }),
             Wire::EditMetadata(frames::Edited { text, metadata, .. }) => {
                 let metadata = change::metadata_from_wire("change_message.metadata", metadata)?;
-                MessageOp::Edit(MessageEdit { text, metadata })
+                MessageOp::Edit(MessageEdit { text, metadata, stores_unchanged })
             }
             Wire::Delete(_) => MessageOp::Delete,
             Wire::React(reaction) => MessageOp::React(reaction),

@@ -134,8 +134,13 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
 
 fn message_op() -> impl Strategy<Value = MessageOp> {
     prop_oneof![
-        (proptest::option::of(text(40)), crate::arbitrary::metadata())
-            .prop_map(|(text, metadata)| MessageOp::Edit(chat::MessageEdit { text, metadata })),
+        (proptest::option::of(text(40)), crate::arbitrary::metadata()).prop_map(
+            |(text, metadata)| MessageOp::Edit(chat::MessageEdit {
+                stores_unchanged: metadata.custom.is_some(),
+                text,
+                metadata
+            })
+        ),
         Just(MessageOp::Delete),
         text(8).prop_map(MessageOp::React),
     ]

@@ -60,7 +60,7 @@ impl frames::Message {
     ) -> frames::Message {
         let mut body = message.body.clone();
         let mut salt = convert::salt_bytes(&message.body.salt);
-        if let Some(edited) = patch.filter(|patch| patch.text.is_some()) {
+        if let Some(edited) = patch.filter(|patch| patch.is_edited()) {
             edited.apply_to(&mut body);
             // With the salt, a reader could search for the text that the edit replaced.
             salt = &[];

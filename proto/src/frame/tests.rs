@@ -41,7 +41,7 @@ proptest! {
         let text = patch.text.as_ref().unwrap_or(&message.body.text);
         prop_assert_eq!(&decoded.body.text, text);
         prop_assert_eq!(decoded.digest(), message.digest());
-        let salt = if patch.text.is_some() { chat::Salt::default() } else { message.body.salt };
+        let salt = if patch.is_edited() { chat::Salt::default() } else { message.body.salt };
         prop_assert_eq!(decoded.body.salt, salt, "the salt is served only with the original text");
     }
 

@@ -5,12 +5,12 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use chat::{
-    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushAddress, PushId,
-    Seq, UserId,
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, MessageIdHash,
+    PushAddress, PushId, Seq, UserId,
 };
 use cluster_config::GroupId;
 
-use super::{AuditId, Kind, prefix_end};
+use super::{AuditId, EditableField, Kind, prefix_end};
 use crate::{DecodeError, wire};
 
 const SLOT_LEN: usize = 2;
@@ -239,6 +239,9 @@ fields! {
         |id| id.as_str(), |raw| UserId::parse(str::from_utf8(raw.bytes)?)?, UserId::slot;
     &MessageId => MessageId, Encoding::Terminated,
         |id| id.as_str(), |raw| MessageId::parse(str::from_utf8(raw.bytes)?)?;
+    MessageIdHash => Self, Encoding::Fixed(10), |hash| hash.0, |raw| Self(raw.bytes.try_into()?);
+    EditableField => Self, Encoding::Fixed(1), |field| [*field as u8],
+        |raw| Self::ALL.into_iter().find(|it| raw.bytes == [*it as u8]).ok_or("unknown field")?;
     &BackupEntryId => BackupEntryId, Encoding::Trailing,
         |id| id.as_str(), |raw| BackupEntryId::parse(str::from_utf8(raw.bytes)?)?;
     &[u8] => Vec<u8>, Encoding::Trailing, |bytes| *bytes, |raw| raw.bytes.to_vec();

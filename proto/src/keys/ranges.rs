@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use chat::{AssetId, ChangeNumber, ConversationId, MessageId, Seq, UserId};
+use chat::{AssetId, ChangeNumber, ConversationId, MessageIdHash, Seq, UserId};
 use cluster_config::GroupId;
 
 use super::encoding::KeyBuilder;
@@ -19,11 +19,9 @@ prefix_ranges! {
     cursor_range = Cursor(conversation: ConversationId);
     /// Returns the key range of all messages of a conversation.
     all_messages_range = Message(conversation: ConversationId);
-    /// Returns the key range of a conversation's entire message id index, sorted by id.
-    all_message_refs_range = MessageRef(conversation: ConversationId);
     /// Returns the key range of one message id in a conversation. It has a row for each device that
     /// used the id.
-    message_ref_range = MessageRef(conversation: ConversationId, id: &MessageId);
+    message_ref_range = MessageRef(conversation: ConversationId, id: MessageIdHash);
     /// Returns the key range of a user's devices, sorted by id.
     device_range = Device(user: &UserId);
     /// Returns the key range of a user's conversation list, sorted by conversation.

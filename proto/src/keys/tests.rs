@@ -23,6 +23,7 @@ fn sample_keys(
     let group = ::cluster_config::GroupId(7);
     let entry_id = chat::BackupEntryId::parse("m/ä").expect("valid");
     let seq = chat::Seq(300);
+    let hash = MessageIdHash::new(id, &message_id);
     let asset_id = chat::AssetId::new(*id.as_bytes());
     vec![
         (Key::Head(id), head(id)),
@@ -47,7 +48,12 @@ fn sample_keys(
         (Key::OpenReports(user_id.clone()), open_reports(&user_id)),
         (Key::LastReport, last_report()),
         (Key::Message(id, seq), message(id, seq)),
-        (Key::MessageRef(id, message_id.clone(), device), message_ref(id, &message_id, device)),
+        (Key::MessageRef(id, hash, device), message_ref(id, hash, device)),
+        (Key::ChainCheckpoint(id), chain_checkpoint(id)),
+        (
+            Key::EditedField(id, seq, EditableField::Text),
+            edited_field(id, seq, EditableField::Text),
+        ),
         (Key::Attachment(id, asset_id, seq), attachment(id, asset_id, seq)),
         (Key::User(user_id.clone()), super::user(&user_id)),
         (Key::Device(user_id.clone(), device), super::device(&user_id, device)),
@@ -141,10 +147,11 @@ proptest! {
     }
 
     #[test]
-    fn message_ref_keys_sort_by_id_then_device(
+    fn message_ref_keys_sort_by_hash_then_device(
         id in conversation(), a in message_id(), b in message_id(), one in device(), other in device(),
     ) {
-        let keys = message_ref(id, &a, one).cmp(&message_ref(id, &b, other));
+        let [a, b] = [a, b].map(|it| MessageIdHash::new(id, &it));
+        let keys = message_ref(id, a, one).cmp(&message_ref(id, b, other));
         prop_assert_eq!(keys, (a, one).cmp(&(b, other)));
     }
 

@@ -3,19 +3,56 @@
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeDedupRecord, ChangeNumber, ConversationId, MessagePatch, Reaction, Seq, Timestamp,
+    Change, ChangeDedupRecord, ChangeKind, ChangeNumber, ConversationId, MessagePatch, Reaction,
+    Seq, Timestamp,
 };
 use prost::Message as _;
 
+use crate::keys::EditableField;
 use crate::{DecodeError, change, convert, frames, rows};
 
+/// The row that has the text of an edit which did not change it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TextSource {
+    /// The message as it was sent.
+    Message,
+    /// This earlier edit, which has its own text.
+    Edit(ChangeNumber),
+}
+
+/// A change without the content that other rows have (decision 0094).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredChange {
+    /// The change. A reaction has no text, and neither has an edit with a `text_source`.
+    pub change: Change,
+    /// Set for an edit that kept the text, until its message is deleted or expires.
+    pub text_source: Option<TextSource>,
+}
+
+impl StoredChange {
+    /// Drops from `change` what other rows have.
+    pub fn new(mut change: Change, text_source: Option<TextSource>) -> Self {
+        match &mut change.kind {
+            ChangeKind::Reacted { reaction, .. } => reaction.clear(),
+            ChangeKind::Edited { text, .. } if text_source.is_some() => *text = None,
+            _ => {}
+        }
+        Self { change, text_source }
+    }
+}
+
 /// Encodes a change. Its conversation and number are in the key.
-pub fn encode_change(change: &Change) -> Bytes {
+pub fn encode_change(stored: &StoredChange) -> Bytes {
+    let change = &stored.change;
     let row = rows::Change {
         by: change.by.as_str().to_owned(),
         at_ms: change.at.0,
         after: change.after.0,
         kind: Some(frames::ChangeKind::from(&change.kind)),
+        text_source: stored.text_source.map(|source| match source {
+            TextSource::Message => 0,
+            TextSource::Edit(number) => number.0,
+        }),
     };
     row.encode_to_vec().into()
 }
@@ -28,16 +65,35 @@ pub fn decode_change(
     conversation: ConversationId,
     number: ChangeNumber,
     bytes: &[u8],
-) -> Result<Change, DecodeError> {
+) -> Result<StoredChange, DecodeError> {
     let row = rows::Change::decode(bytes).map_err(DecodeError::for_field("change"))?;
-    Ok(Change {
+    let change = Change {
         conversation,
         number,
         by: convert::user("change.by", &row.by)?,
         at: Timestamp(row.at_ms),
         after: Seq(row.after),
         kind: change::kind("change.kind", row.kind)?,
-    })
+    };
+    let text_source = row.text_source.map(|number| match number {
+        0 => TextSource::Message,
+        number => TextSource::Edit(ChangeNumber(number)),
+    });
+    Ok(StoredChange { change, text_source })
+}
+
+/// Removes `field` from `patch` and returns its row, or `None` if no edit has replaced it.
+///
+/// Protobuf merges concatenated messages, so [`decode_patch`] reads the whole patch from the
+/// concatenation of these rows and that of the rest.
+pub fn take_edited_field(patch: &mut MessagePatch, field: EditableField) -> Option<Bytes> {
+    let mut part = MessagePatch::default();
+    match field {
+        EditableField::Text => part.text = Some(patch.text.take()?),
+        EditableField::Custom => part.metadata.custom = Some(patch.metadata.custom.take()?),
+        EditableField::Mentions => part.metadata.mentions = Some(patch.metadata.mentions.take()?),
+    }
+    Some(encode_patch(&part))
 }
 
 /// Encodes a message's patch.
@@ -77,15 +133,36 @@ pub fn decode_patch(bytes: &[u8]) -> Result<MessagePatch, DecodeError> {
     })
 }
 
+/// An entry of the change id index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeRef {
+    /// An edit. Its row may be large, so a retry is compared with these digests.
+    Edit(ChangeDedupRecord),
+    /// A deletion or a reaction. A retry is compared with the change itself.
+    Other(ChangeNumber),
+}
+
+impl From<ChangeDedupRecord> for ChangeRef {
+    fn from(record: ChangeDedupRecord) -> Self {
+        match record.text_digest {
+            Some(_) => Self::Edit(record),
+            None => Self::Other(record.number),
+        }
+    }
+}
+
 /// Encodes an entry of the change id index.
-pub fn encode_change_ref(change_ref: &ChangeDedupRecord) -> Bytes {
-    let row = rows::ChangeRef {
-        number: change_ref.number.0,
-        digest: Bytes::copy_from_slice(&change_ref.digest.0),
-        at_ms: change_ref.at.0,
-        text_digest: change_ref
-            .text_digest
-            .map_or_else(Bytes::new, |text| Bytes::copy_from_slice(&text.0)),
+pub fn encode_change_ref(change_ref: &ChangeRef) -> Bytes {
+    let row = match change_ref {
+        ChangeRef::Edit(record) => rows::ChangeRef {
+            number: record.number.0,
+            digest: Bytes::copy_from_slice(&record.digest.0),
+            at_ms: record.at.0,
+            text_digest: record
+                .text_digest
+                .map_or_else(Bytes::new, |text| Bytes::copy_from_slice(&text.0)),
+        },
+        ChangeRef::Other(number) => rows::ChangeRef { number: number.0, ..Default::default() },
     };
     row.encode_to_vec().into()
 }
@@ -94,12 +171,16 @@ pub fn encode_change_ref(change_ref: &ChangeDedupRecord) -> Bytes {
 ///
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
-pub fn decode_change_ref(bytes: &[u8]) -> Result<ChangeDedupRecord, DecodeError> {
+pub fn decode_change_ref(bytes: &[u8]) -> Result<ChangeRef, DecodeError> {
     let row = rows::ChangeRef::decode(bytes).map_err(DecodeError::for_field("change_ref"))?;
-    Ok(ChangeDedupRecord {
-        number: ChangeNumber(row.number),
+    let number = ChangeNumber(row.number);
+    if row.text_digest.is_empty() {
+        return Ok(ChangeRef::Other(number));
+    }
+    Ok(ChangeRef::Edit(ChangeDedupRecord {
+        number,
         at: Timestamp(row.at_ms),
         digest: convert::digest("change_ref.digest", &row.digest)?,
-        text_digest: convert::optional_digest("change_ref.text_digest", &row.text_digest)?,
-    })
+        text_digest: Some(convert::digest("change_ref.text_digest", &row.text_digest)?),
+    }))
 }

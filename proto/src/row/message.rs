@@ -1,7 +1,7 @@
 //! Encoding of messages and the message id index.
 
 use bytes::Bytes;
-use chat::{ConversationId, Message, OrderNumber, SendDedupRecord, Seq, Timestamp};
+use chat::{Chain, ConversationId, Message, OrderNumber, Seq, Timestamp};
 use prost::Message as _;
 
 use crate::{DecodeError, convert, rows, wire};
@@ -48,28 +48,63 @@ pub fn decode_message(
     })
 }
 
-/// Encodes an entry of the message id index.
-pub fn encode_message_ref(message_ref: &SendDedupRecord) -> Bytes {
-    let mut out = Vec::with_capacity(80);
-    wire::uint64(&mut out, 1, message_ref.seq.0);
-    wire::uint64(&mut out, 2, message_ref.order.0);
-    if let Some(digest) = &message_ref.digest {
-        wire::bytes(&mut out, 3, &digest.0);
+/// An entry of the message id index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessageRef {
+    /// The message has a row, with which a retry is compared.
+    Stored(Seq),
+    /// The message has expired. This is all that remains of it.
+    Expired {
+        /// Its position in the conversation.
+        seq: Seq,
+        /// When it was accepted.
+        at: Timestamp,
+        /// Its position among its device's messages, from 1.
+        order: OrderNumber,
+    },
+}
+
+impl MessageRef {
+    /// Returns the seq of the message.
+    pub fn seq(self) -> Seq {
+        match self {
+            Self::Stored(seq) | Self::Expired { seq, .. } => seq,
+        }
     }
-    wire::uint64(&mut out, 4, message_ref.at.0);
-    wire::shrink_to_bytes(out)
+}
+
+/// Encodes an entry of the message id index.
+pub fn encode_message_ref(message_ref: &MessageRef) -> Bytes {
+    let mut row = rows::MessageRef { seq: message_ref.seq().0, ..Default::default() };
+    if let MessageRef::Expired { at, order, .. } = message_ref {
+        row.order = order.0;
+        row.at_ms = at.0;
+    }
+    row.encode_to_vec().into()
 }
 
 /// Decodes an entry of the message id index.
 ///
 /// # Errors
-/// [`DecodeError`] naming the invalid field.
-pub fn decode_message_ref(bytes: &[u8]) -> Result<SendDedupRecord, DecodeError> {
+/// [`DecodeError`] if the row is malformed.
+pub fn decode_message_ref(bytes: &[u8]) -> Result<MessageRef, DecodeError> {
     let row = rows::MessageRef::decode(bytes).map_err(DecodeError::for_field("message_ref"))?;
-    Ok(SendDedupRecord {
-        seq: Seq(row.seq),
-        at: Timestamp(row.at_ms),
-        order: OrderNumber(row.order),
-        digest: convert::optional_digest("message_ref.digest", &row.digest)?,
+    let seq = Seq(row.seq);
+    Ok(match convert::order(row.order) {
+        Some(order) => MessageRef::Expired { seq, at: Timestamp(row.at_ms), order },
+        None => MessageRef::Stored(seq),
     })
+}
+
+/// Encodes the hash chain after a conversation's last expired message.
+pub fn encode_chain_checkpoint(chain: &Chain) -> Bytes {
+    Bytes::copy_from_slice(&chain.0)
+}
+
+/// Decodes a checkpoint of the hash chain.
+///
+/// # Errors
+/// [`DecodeError`] unless the row has 32 bytes.
+pub fn decode_chain_checkpoint(bytes: &[u8]) -> Result<Chain, DecodeError> {
+    bytes.try_into().map(Chain).map_err(DecodeError::for_field("chain_checkpoint"))
 }

@@ -4,8 +4,8 @@
 use chat::{
     AssetCharge, ChangeDedupRecord, ChangeNumber, ConversationHead, ConversationKind,
     ConversationListEntry, Cursor, DeadLetter, Device, EncryptionState, Epoch, HistoryVisibility,
-    Member, OrderNumber, OutboxOp, PushNotification, PushRegistration, Role, SendDedupRecord,
-    SenderState, StorageUsage,
+    Member, OrderNumber, OutboxOp, PushNotification, PushRegistration, Role, SenderState,
+    StorageUsage,
 };
 use proptest::prelude::*;
 use prost::Message as _;
@@ -115,7 +115,6 @@ proptest! {
     #[test]
     fn members_sender_states_cursors_and_message_refs_round_trip(
         user in user(), one in seq(), other in seq(), role in 0..3_usize, at in timestamp(),
-        digest in digest(),
     ) {
         let role = [Role::Member, Role::Admin, Role::Owner][role];
         let joined_change = ChangeNumber(other.0);
@@ -134,8 +133,8 @@ proptest! {
             prop_assert_eq!(&bytes[..], &reencoded[..]);
             prop_assert_eq!(decode_cursor(&bytes), Ok(cursor));
         }
-        for digest in [Some(digest), None] {
-            let message_ref = SendDedupRecord { seq: one, at, order: OrderNumber(other.0), digest };
+        let expired = MessageRef::Expired { seq: one, at, order: OrderNumber(other.0.max(1)) };
+        for message_ref in [MessageRef::Stored(one), expired] {
             prop_assert_eq!(decode_message_ref(&encode_message_ref(&message_ref)), Ok(message_ref));
         }
     }
@@ -144,12 +143,18 @@ proptest! {
     fn changes_patches_and_change_refs_round_trip(
         change in change(), patch in patch(), at in timestamp(), digest in digest(),
     ) {
-        let bytes = encode_change(&change);
-        let decoded = decode_change(change.conversation, change.number, &bytes);
-        prop_assert_eq!(decoded, Ok(change.clone()));
-        prop_assert_eq!(decode_patch(&encode_patch(&patch)), Ok(patch));
-        let change_ref = ChangeDedupRecord { number: change.number, at, digest, text_digest: Some(digest) };
-        prop_assert_eq!(decode_change_ref(&encode_change_ref(&change_ref)), Ok(change_ref));
+        for text_source in [None, Some(TextSource::Message), Some(TextSource::Edit(ChangeNumber(7)))] {
+            let stored = StoredChange { change: change.clone(), text_source };
+            let decoded = decode_change(change.conversation, change.number, &encode_change(&stored));
+            prop_assert_eq!(decoded, Ok(stored));
+        }
+        let mut rest = patch.clone();
+        let fields = crate::keys::EditableField::ALL.map(|it| take_edited_field(&mut rest, it).unwrap_or_default());
+        prop_assert_eq!(decode_patch(&[encode_patch(&rest).to_vec(), fields.concat()].concat()), Ok(patch));
+        for text_digest in [Some(digest), None] {
+            let change_ref = ChangeDedupRecord { number: change.number, at, digest, text_digest }.into();
+            prop_assert_eq!(decode_change_ref(&encode_change_ref(&change_ref)), Ok(change_ref));
+        }
     }
 
     #[test]
@@ -240,7 +245,7 @@ proptest! {
     ) {
         let valid = [
             encode_head(&head), encode_message(&message), encode_device(&device), encode_outbox_item(&item),
-            encode_change(&change), encode_patch(&patch),
+            encode_change(&StoredChange::new(change, None)), encode_patch(&patch),
         ];
         for bytes in valid.iter().flat_map(|valid| corrupt(valid, offset, replacement)) {
             decode_all(&bytes);

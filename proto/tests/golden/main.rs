@@ -45,11 +45,13 @@ fn golden_bytes_are_still_encoded_and_decoded() {
             let bytes = bytes.unwrap_or_else(|| {
                 panic!("{name} is missing from golden/: run with SYNOD_REWRITE=1 to append it")
             });
-            assert_eq!(
-                hex::encode(&sample.bytes),
-                hex::encode(&bytes),
-                "the encoding of {name} has changed"
-            );
+            if let Some(encoded) = &sample.bytes {
+                assert_eq!(
+                    hex::encode(encoded),
+                    hex::encode(&bytes),
+                    "the encoding of {name} has changed"
+                );
+            }
             (sample.check_decode)(&bytes)
                 .unwrap_or_else(|error| panic!("{name} no longer decodes: {error}"));
         }
@@ -63,7 +65,8 @@ fn append_new_lines(family: &SampleFamily) {
     let golden = read_golden(family);
     let mut text = std::fs::read_to_string(path(family)).unwrap_or_default();
     for sample in family.samples.iter().filter(|sample| !golden.contains_key(sample.name)) {
-        text.push_str(&format!("{} {}\n", sample.name, hex::encode(&sample.bytes)));
+        let bytes = sample.bytes.as_ref().expect("a retired format has its line");
+        text.push_str(&format!("{} {}\n", sample.name, hex::encode(bytes)));
     }
     std::fs::write(path(family), text).expect("the golden directory is writable");
 }

@@ -29,8 +29,8 @@ type DecodeCheck = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 pub(crate) struct Sample {
     /// The name of its line in the golden file.
     pub(crate) name: &'static str,
-    /// The output of the current encoder.
-    pub(crate) bytes: Vec<u8>,
+    /// The output of the current encoder; `None` for a format that is only converted.
+    pub(crate) bytes: Option<Vec<u8>>,
     /// Decodes the given bytes and returns an error if the result differs from the sample's value.
     pub(crate) check_decode: DecodeCheck,
 }
@@ -50,7 +50,16 @@ where
         Ok(found) => Err(format!("decoded {found:?}, expected {value:?}")),
         Err(error) => Err(error.to_string()),
     };
-    Sample { name, bytes: bytes.as_ref().to_vec(), check_decode: Box::new(decode) }
+    Sample { name, bytes: Some(bytes.as_ref().to_vec()), check_decode: Box::new(decode) }
+}
+
+/// A key or value that only 0.1 wrote. `read` must turn it into `value`.
+fn retired<T: PartialEq + std::fmt::Debug + 'static>(
+    name: &'static str,
+    value: T,
+    read: impl Fn(&[u8]) -> Result<T, proto::DecodeError> + 'static,
+) -> Sample {
+    Sample { bytes: None, ..sample(name, value, b"", read) }
 }
 
 pub(crate) fn families() -> Vec<SampleFamily> {

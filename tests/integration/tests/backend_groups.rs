@@ -100,7 +100,7 @@ async fn report_keeps_what_was_seen_until_it_is_closed_and_reactions_can_be_remo
     assert!(
         export.iter().any(|line| line["type"] == "device" && line["deviceName"] == "Eve's phone")
     );
-    assert_eq!(export.iter().filter(|line| line["type"] == "reaction").count(), 3);
+    assert_eq!(export.iter().filter(|line| line["type"] == "reaction").count(), 2);
     assert!(
         backend
             .export("bob")

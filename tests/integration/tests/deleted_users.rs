@@ -118,7 +118,7 @@ async fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     }
     let expected = json!({
         "profile": 1, "membership": 3, "message": MESSAGES + 2, "file": 2, "keyBackup": 1, "end": 1,
-        "settings": 1, "device": 1, "reaction": 2,
+        "settings": 1, "device": 1, "reaction": 1,
     });
     assert_eq!(json!(counts), expected);
     let export = json!(export).to_string();

@@ -243,9 +243,8 @@ pub(crate) fn summarize_change(
     let (kind, content) = match change {
         ChangeKind::Edited { text, .. } => (checkers::ChangeKind::Edited, text.as_deref()),
         ChangeKind::Deleted { .. } => (checkers::ChangeKind::Deleted, Some("")),
-        ChangeKind::Reacted { reaction, .. } => {
-            (checkers::ChangeKind::Reacted, Some(reaction.as_str()))
-        }
+        // A reaction loses its text when it is replaced or its message is deleted.
+        ChangeKind::Reacted { .. } => (checkers::ChangeKind::Reacted, Some("")),
         _ => return None,
     };
     let seq = change.seq()?.0;

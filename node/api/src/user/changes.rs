@@ -84,7 +84,7 @@ pub(crate) async fn edit(
         )
         .into());
     }
-    let op = MessageOp::Edit(MessageEdit { text: message_text, metadata });
+    let op = MessageOp::Edit(MessageEdit { text: message_text, metadata, stores_unchanged: false });
     state.change_message(&caller, &id, change_id, op).await
 }
 

@@ -44,8 +44,7 @@ impl Query for IsStored {
         if self.is_change {
             return Ok(shard.has_change(self.conversation, &self.id, self.device)?);
         }
-        let sends = shard.dedup_records(self.conversation, &self.id)?;
-        Ok(sends.iter().any(|(device, _)| *device == self.device))
+        Ok(shard.dedup_record(self.conversation, &self.id, self.device)?.is_some())
     }
 }
 

@@ -18,12 +18,13 @@ use store::tables::Tables;
 
 use super::applied::{FeedBounds, OutboxCounters};
 use super::cache::{CacheWeight, DEFAULT_CACHE_BYTES, RowCache, capacities};
+use super::content::ContentWriter;
 use super::event::{Audience, ShardEvent};
 use super::metering::MeteredTables;
 use super::pending_batch::PendingBatch;
-use super::prefetch::{self, MaxDedupKey, PrefetchResult};
+use super::prefetch::{self, PrefetchResult};
 use super::targets::{RowSource, TargetCache};
-use super::{load, reports, threads};
+use super::{load, reports};
 
 /// A command of receipts counts as slow if it must load more conversations than this.
 const QUICK_LOADS_MAX: usize = 4;
@@ -34,7 +35,6 @@ pub(super) struct CachedConversation {
     blocks: Blocks,
     /// Built when an event first needs it; invalidated when the members or the group name change.
     audience: Option<Arc<Audience>>,
-    pub(super) max_dedup_key: MaxDedupKey,
 }
 
 /// A cached user. A `state` of `None` caches the fact that the user does not exist.
@@ -244,12 +244,15 @@ impl CommandExecutor {
         };
         let tables = &*self.tables;
         let cached = load_conversation(&mut self.conversations, tables, id)?;
-        let PrefetchResult { mut prefetched, dedup_key } =
-            prefetch::for_command(tables, pending, id, cached, &command)?;
+        let PrefetchResult { mut prefetched, dedup_key, prior_seq } =
+            prefetch::for_command(tables, pending, id, cached.state.as_ref(), &command)?;
         prefetched.name_taken = name_taken;
         prefetched.blocks = cached.blocks;
         if let Some(state) = &mut cached.state {
             let source = RowSource { tables, pending, id };
+            if let Some(seq) = prior_seq {
+                self.targets.prefetch_prior_send(source, seq, &mut prefetched)?;
+            }
             self.targets.prefetch(source, state, &command, &mut prefetched)?;
         }
         let members_before = cached.state.as_ref().map(|state| state.members.len());
@@ -282,7 +285,7 @@ impl CommandExecutor {
         }
         pending.record_conversation(id, &applied.writes, dedup_key);
         if let Some(Conversation { head, .. }) = &cached.state {
-            record_content(tables, pending, id, head, &applied.writes, &prefetched)?;
+            ContentWriter { tables, pending, id, head }.record(&applied.writes, &prefetched)?;
             if let chat::ConversationKind::Group { group, .. } = &head.kind
                 && (members_before.is_none() || head.deleted && applied.writes.head)
             {
@@ -409,40 +412,6 @@ impl CommandExecutor {
     }
 }
 
-/// Updates the rows that copy or index the content of messages which a command stored or erased.
-fn record_content(
-    tables: &dyn Tables,
-    pending: &mut PendingBatch,
-    id: ConversationId,
-    head: &chat::ConversationHead,
-    writes: &chat::WriteSet,
-    prefetched: &chat::PrefetchedRows,
-) -> Result<(), FatalError> {
-    if let Some(message) = &writes.message {
-        threads::record_reply(tables, pending, head, message, true)?;
-    }
-    let mut erased = [].as_slice();
-    if let Some(recorded) = &writes.change {
-        prefetch::erase_edits(tables, pending, id, &recorded.erased_edits)?;
-        if recorded.erased_message.is_some() {
-            erased = prefetched.target.as_slice();
-        }
-    }
-    if let Some(number) = writes.erased_reaction {
-        prefetch::erase_edits(tables, pending, id, &[number])?;
-        pending.erased_bytes += 1;
-    }
-    if let Some(expired) = &writes.expired {
-        prefetch::erase_edits(tables, pending, id, &expired.erased_edits)?;
-        erased = &prefetched.expiring;
-    }
-    for original in erased {
-        pending.erase_content(original);
-        threads::record_reply(tables, pending, head, &original.message, false)?;
-    }
-    Ok(())
-}
-
 /// Writes the avatar that `command` set, or deletes the row if it removed the avatar or the account.
 fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatch) {
     let image = match command {
@@ -561,12 +530,7 @@ fn load_conversation<'a>(
 ) -> Result<&'a mut CachedConversation, FatalError> {
     conversations.load(&id, || {
         let (state, blocks) = load::conversation(tables, id)?;
-        Ok(CachedConversation {
-            state,
-            blocks,
-            audience: None,
-            max_dedup_key: MaxDedupKey::default(),
-        })
+        Ok(CachedConversation { state, blocks, audience: None })
     })
 }
 

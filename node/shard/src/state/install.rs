@@ -17,14 +17,16 @@
 //! Readers run concurrently with the roll-forward but never see a partly updated conversation or
 //! user. Messages are moved first, which is safe because no conversation head refers to the new
 //! ones yet, and rows that are read together are written in one batch. Both states are prefixes of
-//! the same log, so each conversation only moves forward.
+//! the same log, so each conversation only moves forward. A slot's new changes are moved after its
+//! patches, which have the texts of their reactions.
 
 mod initial;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use chat::{ConversationId, UserId};
+use chat::{ChangeNumber, ConversationId, Seq, UserId};
 use cluster_config::SHARDS_MAX;
 use proto::keys::{self, Key};
 use raft::{AppliedState, FatalError, GroupId};
@@ -161,7 +163,15 @@ impl<'a> SnapshotInstaller<'a> {
         let mut new_row = staged.next()?;
         let mut writer = BatchWriter::new(self.tables);
         let mut previous_unit = None;
+        let mut new_changes = BTreeMap::<ConversationId, ChangeNumber>::new();
         while let Some(key) = min_key(old_row.as_ref(), new_row.as_ref()) {
+            if new_changes
+                .keys()
+                .next()
+                .is_some_and(|id| !key.starts_with(&id.slot().to_be_bytes()))
+            {
+                self.move_changes(std::mem::take(&mut new_changes), &mut writer)?;
+            }
             let parsed = parse_key(&key)?;
             let unit = AtomicUnit::from_key(&parsed);
             if unit.is_none() || unit != previous_unit {
@@ -173,6 +183,9 @@ impl<'a> SnapshotInstaller<'a> {
             match (before, &after) {
                 // The applied state is written last, in the batch that deletes the markers.
                 _ if matches!(parsed, Key::Applied(_) | Key::Installing(_)) => {}
+                (None, Some(_)) if let Key::Change(id, number) = parsed => {
+                    new_changes.entry(id).or_insert(number);
+                }
                 (Some(_), None) => writer.delete(key),
                 (Some((_, before)), Some((_, after))) if before == *after => {}
                 (_, Some((_, after))) if !is_message_row(&parsed) => writer.put(key, after.clone()),
@@ -185,7 +198,26 @@ impl<'a> SnapshotInstaller<'a> {
                 new_row = staged.next()?;
             }
         }
+        self.move_changes(new_changes, &mut writer)?;
         writer.write()
+    }
+
+    /// Moves the staged changes of some conversations, each from the given number on.
+    fn move_changes(
+        &self,
+        from: BTreeMap<ConversationId, ChangeNumber>,
+        writer: &mut BatchWriter<'_>,
+    ) -> Result<(), FatalError> {
+        for (id, first) in from {
+            let key = |number| keys::staging(self.group, &keys::change(id, number));
+            let range = KeyRange::new(key(first), key(ChangeNumber(u64::MAX)));
+            let mut staged = StagedRows(self.tables.view(range)?);
+            while let Some((key, value)) = staged.next()? {
+                writer.put(key, value);
+                writer.write_if_full()?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the staged rows and any rows of an unfinished initial installation.
@@ -294,6 +326,7 @@ impl StagedRows {
 #[derive(PartialEq, Eq)]
 enum AtomicUnit {
     Conversation(ConversationId),
+    Patch(ConversationId, Seq),
     User(UserId),
 }
 
@@ -310,6 +343,9 @@ impl AtomicUnit {
             | Key::Receipts(id)
             | Key::MemberHistory(id, _)
             | Key::Usage(id, _) => Some(Self::Conversation(*id)),
+            Key::MessagePatch(id, seq) | Key::EditedField(id, seq, _) => {
+                Some(Self::Patch(*id, *seq))
+            }
             Key::User(user) | Key::Device(user, _) | Key::ListEntry(user, _) => {
                 Some(Self::User(user.clone()))
             }

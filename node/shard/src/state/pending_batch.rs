@@ -5,17 +5,15 @@
 //! marked dirty, and their final values are encoded once, at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    ApplyResult, Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, Conversation,
-    ConversationId, Departure, DeviceId, Event, ExpiryWriteSet, MEMBERS_WITHOUT_SUMMARY_MAX,
-    Message, MessagePatch, MessageWithPatch, OutboxOp, PushId, PushRegistration, PushWriteSet,
-    SendDedupRecord, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
+    ApplyResult, ChangeWriteSet, Conversation, ConversationId, Departure, DeviceId, Event,
+    MEMBERS_WITHOUT_SUMMARY_MAX, Message, MessageIdHash, MessagePatch, MessageWithPatch, OutboxOp,
+    PushId, PushRegistration, PushWriteSet, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
 };
-use proto::row::Account;
+use proto::row::{Account, MessageRef, StoredChange};
 use proto::{keys, row};
 use raft::GroupId;
 use store::tables::Batch;
@@ -41,14 +39,7 @@ pub(super) struct OutboxPosition {
 pub(super) struct PendingBatch {
     /// The writes that are already encoded.
     encoded: Batch,
-    /// Message deduplication records written by this batch, so that later commands of the batch
-    /// find them.
-    send_dedup: BTreeMap<Bytes, SendDedupRecord>,
-    /// Records not yet indexed in `send_dedup`, each with the position of its row in `encoded`.
-    unindexed_send_dedup: Vec<(usize, SendDedupRecord)>,
-    /// Change deduplication records written by this batch.
-    change_dedup: BTreeMap<Bytes, ChangeDedupRecord>,
-    changes: BTreeMap<(ConversationId, ChangeNumber), Change>,
+    /// Patches without their edited fields.
     patches: BTreeMap<(ConversationId, Seq), MessagePatch>,
     /// Messages to be rewritten without their content.
     erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
@@ -63,8 +54,6 @@ pub(super) struct PendingBatch {
     pub(super) is_no_op: bool,
     /// The earlier commands of which that was true.
     pub(super) no_ops: Vec<NoOpRange>,
-    /// Messages whose patch is to be deleted.
-    removed_patches: BTreeSet<(ConversationId, Seq)>,
     /// Conversations whose retention period changed.
     retention_changed: BTreeSet<ConversationId>,
     members: BTreeSet<(ConversationId, UserId)>,
@@ -96,42 +85,9 @@ pub(super) struct PendingBatch {
 }
 
 impl PendingBatch {
-    /// Returns the message deduplication record that this batch wrote under `key`, if any.
-    pub(super) fn send_dedup_record(&mut self, key: &Bytes) -> Option<SendDedupRecord> {
-        self.send_dedup_index().get(key).copied()
-    }
-
-    /// Returns the greatest message deduplication key in `range` that this batch wrote.
-    pub(super) fn max_dedup_key(&mut self, range: &Range<Bytes>) -> Option<Bytes> {
-        self.send_dedup_index().range(range.clone()).next_back().map(|(key, _)| key.clone())
-    }
-
-    /// Indexes the batch's message deduplication records. Done lazily, because most batches never
-    /// look one up.
-    fn send_dedup_index(&mut self) -> &BTreeMap<Bytes, SendDedupRecord> {
-        for (row, record) in self.unindexed_send_dedup.drain(..) {
-            let replaced = self.send_dedup.insert(self.encoded.changes()[row].key.clone(), record);
-            assert!(
-                replaced.is_none() || planted::bug(planted::Bug::DedupeSkipped),
-                "a message id has one deduplication record"
-            );
-        }
-        &self.send_dedup
-    }
-
-    /// Returns the change deduplication record that this batch wrote under `key`, if any.
-    pub(super) fn change_dedup_record(&self, key: &Bytes) -> Option<ChangeDedupRecord> {
-        self.change_dedup.get(key).copied()
-    }
-
     /// Returns how many of the batch's writes are already encoded.
     pub(super) fn encoded_rows(&self) -> usize {
         self.encoded.len()
-    }
-
-    /// Returns a change if this batch writes it.
-    pub(super) fn change(&self, id: ConversationId, number: ChangeNumber) -> Option<Change> {
-        self.changes.get(&(id, number)).cloned()
     }
 
     /// Returns a message's patch if this batch writes it.
@@ -145,7 +101,7 @@ impl PendingBatch {
     }
 
     /// Returns the row of a message stored by this batch. A linear scan: it is only needed when a
-    /// message is changed in the batch that stores it.
+    /// message is changed or retried in the batch that stores it.
     pub(super) fn find_encoded(&self, key: &Bytes) -> Option<Bytes> {
         let change = self.encoded.changes().iter().rev().find(|change| change.key == *key)?;
         change.value.clone()
@@ -158,11 +114,11 @@ impl PendingBatch {
     }
 
     /// Inserts or overwrites a change.
-    pub(super) fn put_change(&mut self, change: Change) {
-        if let chat::ChangeKind::Edited { text: Some(text), .. } = &change.kind {
-            self.charged_bytes += text.len();
-        }
-        self.changes.insert((change.conversation, change.number), change);
+    pub(super) fn put_change(&mut self, stored: &StoredChange) {
+        let key = keys::change(stored.change.conversation, stored.change.number);
+        let value = row::encode_change(stored);
+        self.charged_bytes += value.len();
+        self.uncached_rows.insert(key, Some(value));
     }
 
     /// Records what a command changed in a conversation. `dedup_key` is the deduplication key of
@@ -176,16 +132,13 @@ impl PendingBatch {
         if changed.is_empty() {
             return;
         }
-        if let (Some(message), Some(record)) = (&changed.message, changed.dedup) {
+        if let Some(message) = &changed.message {
             let key =
                 dedup_key.take().expect("a command that stores a message has a deduplication key");
-            self.put_message(message, key, record);
+            self.put_message(message, key);
         }
         if let Some(recorded) = &changed.change {
             self.record_change(id, recorded, dedup_key);
-        }
-        if let Some(expired) = &changed.expired {
-            self.record_expiry(id, expired);
         }
         self.record_moderation(id, changed);
         self.record_channel_rows(id, changed);
@@ -265,17 +218,18 @@ impl PendingBatch {
         }
     }
 
-    fn put_message(&mut self, put_message: &Message, key: Bytes, record: SendDedupRecord) {
-        let first_row = self.encoded.len();
-        self.encoded.put(
-            keys::message(put_message.conversation, put_message.seq),
-            row::encode_message(put_message),
+    fn put_message(&mut self, put_message: &Message, dedup_key: Bytes) {
+        let key = keys::message(put_message.conversation, put_message.seq);
+        let value = row::encode_message(put_message);
+        let dedup_value = row::encode_message_ref(&MessageRef::Stored(put_message.seq));
+        self.message_bytes +=
+            (key.len() + value.len() + dedup_key.len() + dedup_value.len()) as u64;
+        self.encoded.put(key, value);
+        let replaced = self.uncached_rows.insert(dedup_key, Some(dedup_value));
+        assert!(
+            replaced.is_none() || planted::bug(planted::Bug::DedupeSkipped),
+            "a message id has one deduplication record"
         );
-        self.unindexed_send_dedup.push((self.encoded.len(), record));
-        self.encoded.put(key, row::encode_message_ref(&record));
-        for row in &self.encoded.changes()[first_row..] {
-            self.message_bytes += (row.key.len() + row.value.as_ref().map_or(0, Bytes::len)) as u64;
-        }
         for asset in put_message.body.assets() {
             self.encoded.put(
                 keys::attachment(put_message.conversation, asset, put_message.seq),
@@ -304,35 +258,31 @@ impl PendingBatch {
         record_change: &ChangeWriteSet,
         dedup_key: Option<Bytes>,
     ) {
-        self.put_change(Change::clone(&record_change.change));
         if let Some(record) = record_change.dedup {
             let key = dedup_key.expect("a change of a message has a deduplication key");
-            self.encoded.put(key.clone(), row::encode_change_ref(&record));
-            let replaced = self.change_dedup.insert(key, record);
+            let value = row::encode_change_ref(&record.into());
+            let replaced = self.uncached_rows.insert(key, Some(value));
             assert!(
                 replaced.is_none() || planted::bug(planted::Bug::ChangeRepeated),
                 "a change id has one deduplication record"
             );
         }
         let Some(seq) = record_change.change.kind.seq() else { return };
-        let writes_patch =
-            record_change.erased_message.is_some() || !planted::bug(planted::Bug::EditNotStored);
-        let patch = record_change.patch.clone().filter(|_| writes_patch);
-        if let Some(patch) = patch {
-            self.put_patch(id, seq, patch);
-        }
         let erased = record_change.erased_message.clone();
         let erased = erased.filter(|_| !planted::bug(planted::Bug::DeletedContentRetained));
         self.erased.extend(erased.map(|message| ((id, seq), message)));
     }
 
-    fn record_expiry(&mut self, id: ConversationId, record_expiry: &ExpiryWriteSet) {
-        let erased = record_expiry.messages.iter().cloned();
-        self.erased.extend(erased.map(|message| ((id, message.seq), message)));
-        for seq in &record_expiry.removed_patches {
-            self.patches.remove(&(id, *seq));
-            self.removed_patches.insert((id, *seq));
-        }
+    /// Deletes an expired message, and moves what the answer to a retry needs to its deduplication
+    /// record.
+    pub(super) fn remove_message(&mut self, message: &Message) {
+        let &Message { conversation: id, seq, at, order, .. } = message;
+        self.erased.remove(&(id, seq));
+        self.patches.remove(&(id, seq));
+        self.uncached_rows.insert(keys::message(id, seq), None);
+        let hash = MessageIdHash::new(id, &message.message_id);
+        let value = row::encode_message_ref(&MessageRef::Expired { seq, at, order });
+        self.uncached_rows.insert(keys::message_ref(id, hash, message.device), Some(value));
     }
 
     /// Records what a command changed in a user's state.
@@ -486,22 +436,11 @@ impl PendingBatch {
     /// Must run after the batch's messages are written, so that a message sent and deleted in one
     /// batch ends up erased.
     fn write_change_rows(&self, batch: &mut Batch) {
-        for ((id, number), change) in &self.changes {
-            batch.put(keys::change(*id, *number), row::encode_change(change));
-        }
         for ((id, seq), patch) in &self.patches {
             batch.put(keys::patch(*id, *seq), row::encode_patch(patch));
         }
-        for (id, seq) in &self.removed_patches {
-            batch.delete(keys::patch(*id, *seq));
-        }
         for ((id, seq), message) in &self.erased {
             batch.put(keys::message(*id, *seq), row::encode_message(message));
-            // The unsalted hash that identifies retries would reveal a short text.
-            let record =
-                SendDedupRecord { seq: *seq, at: message.at, order: message.order, digest: None };
-            let key = keys::message_ref(*id, &message.message_id, message.device);
-            batch.put(key, row::encode_message_ref(&record));
         }
     }
 

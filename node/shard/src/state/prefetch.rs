@@ -1,22 +1,24 @@
 //! Prefetches the rows that a command needs besides the cached conversation state, from the pending
 //! batch or the tables.
 //!
-//! A plain message costs at most one row read; only changes and expiry need more.
+//! A plain message costs at most one row read; only retries, changes and expiry need more.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::limits::EXPIRE_MAX;
 use chat::{
-    Change, ChangeMessage, ChangeNumber, Command, Conversation, ConversationId, Message,
-    MessagePatch, MessageWithPatch, PrefetchedRows, SendMessage, Seq,
+    ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeNumber, Command, Conversation,
+    ConversationId, Digest, Message, MessageIdHash, MessageOp, MessagePatch, MessageWithPatch,
+    PrefetchedRows, SendDedupRecord, SendMessage, Seq,
 };
-use proto::{keys, row};
+use proto::keys::{self, EditableField};
+use proto::row::{self, ChangeRef, MessageRef, StoredChange};
 use raft::FatalError;
-use store::tables::{Direction, KeyRange, Tables};
+use store::tables::Tables;
 
 use super::asset_state;
-use super::executor::{CachedConversation, decode_failure};
+use super::executor::decode_failure;
 use super::pending_batch::PendingBatch;
 
 /// The prefetched rows, and the key under which the command's own deduplication record is to be
@@ -25,36 +27,8 @@ use super::pending_batch::PendingBatch;
 pub(super) struct PrefetchResult {
     pub(super) prefetched: PrefetchedRows,
     pub(super) dedup_key: Option<Bytes>,
-}
-
-/// An upper bound on a conversation's message deduplication keys, or `None` if not loaded yet.
-///
-/// A message id with a greater key must be new. Ids that start with a timestamp arrive in ascending
-/// order and so need no lookup; other ids cost one row read.
-#[derive(Default)]
-pub(super) struct MaxDedupKey(Option<Vec<u8>>);
-
-impl MaxDedupKey {
-    /// Returns whether `key` is known to be greater than all keys seen so far, and if so makes it
-    /// the new bound.
-    fn advance(&mut self, key: &[u8]) -> bool {
-        let exceeded = self.0.as_mut().filter(|last| last.as_slice() < key);
-        exceeded.map(|last| key.clone_into(last)).is_some()
-    }
-}
-
-/// Returns a conversation's greatest deduplication key in the tables or the pending batch. If there
-/// is none, returns the empty key, which sorts first.
-fn load_max_dedup_key(
-    tables: &dyn Tables,
-    pending: &mut PendingBatch,
-    id: ConversationId,
-) -> Result<Vec<u8>, FatalError> {
-    let range = keys::all_message_refs_range(id);
-    let in_batch = pending.max_dedup_key(&range);
-    let range = KeyRange::new(range.start, range.end);
-    let stored = tables.scan(range, Direction::Descending, 1)?.pop().map(|(key, _)| key);
-    Ok(in_batch.max(stored).unwrap_or_default().into())
+    /// For a send: the unexpired message that has its id, which is left to [`targets`](super::targets).
+    pub(super) prior_seq: Option<Seq>,
 }
 
 /// Prefetches the rows of `command`, except those of a message that it changes.
@@ -62,22 +36,20 @@ pub(super) fn for_command(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
     id: ConversationId,
-    cached: &mut CachedConversation,
+    state: Option<&Conversation>,
     command: &Command,
 ) -> Result<PrefetchResult, FatalError> {
     let mut result = match command {
         Command::Send(message) | Command::Import { message, .. } => {
-            for_send(tables, pending, id, cached, message)?
+            for_send(tables, pending, id, state, message)?
         }
         Command::Change(change) => for_change(tables, pending, id, change)?,
-        Command::Expire { up_to, .. } => {
-            for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
-        }
+        Command::Expire { up_to, .. } => for_expiry(tables, pending, id, state, *up_to)?,
         Command::UpdateGroup { custom: Some(_), .. } => for_custom(tables, pending, id)?,
         _ => PrefetchResult::default(),
     };
     for_admission(tables, pending, id, command, &mut result.prefetched)?;
-    if let Some(state) = &cached.state {
+    if let Some(state) = state {
         for_channel(tables, pending, id, state, command, &mut result.prefetched)?;
     }
     Ok(result)
@@ -89,41 +61,31 @@ fn for_send(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
     id: ConversationId,
-    cached: &mut CachedConversation,
+    state: Option<&Conversation>,
     message: &SendMessage,
 ) -> Result<PrefetchResult, FatalError> {
-    let key = keys::message_ref(id, &message.message_id, message.device);
+    let key = keys::message_ref(id, MessageIdHash::new(id, &message.message_id), message.device);
     let mut prefetched = PrefetchedRows::default();
     // A device that has never sent to this conversation has used no message id in it.
-    let state = cached.state.as_ref();
     let has_sent = state.is_some_and(|state| {
         // The device may be among the ended ones, whose message ids stay used.
         state.sender_states.contains_key(&message.device)
             || state.member_histories.contains_key(&message.sender)
     });
-    if state.is_none_or(|state| state.head.last_seq == Seq(0)) {
-        // An empty conversation has no deduplication keys, so its second message needs no scan.
-        cached.max_dedup_key.0 = Some(Vec::new());
-    } else if has_sent && cached.max_dedup_key.0.is_none() {
-        cached.max_dedup_key.0 = Some(load_max_dedup_key(tables, pending, id)?);
-    }
-    let is_new_max = cached.max_dedup_key.advance(&key);
-    if has_sent && !is_new_max && !planted::bug(planted::Bug::DedupeSkipped) {
-        prefetched.prior_send = match pending.send_dedup_record(&key) {
-            Some(record) => Some(record),
-            None => read_row(tables, &key, row::decode_message_ref)?,
-        };
-        // The rows do not yet show an erasure by an earlier command of this batch.
-        if let Some(record) = &mut prefetched.prior_send
-            && pending.erased_message(id, record.seq).is_some()
-        {
-            record.digest = None;
+    let mut prior_seq = None;
+    if has_sent && !planted::bug(planted::Bug::DedupeSkipped) {
+        match read_current_row(tables, pending, &key, row::decode_message_ref)? {
+            Some(MessageRef::Stored(seq)) => prior_seq = Some(seq),
+            Some(MessageRef::Expired { seq, at, order }) => {
+                prefetched.prior_send = Some(SendDedupRecord { seq, at, order, digest: None });
+            }
+            None => {}
         }
     }
     if message.body.references_assets() {
         prefetched.grant_epoch = asset_state::current_grant_epoch(tables, pending, id)?;
     }
-    Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
+    Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq })
 }
 
 /// Prefetches for a change of a message: the deduplication record of its change id. The message
@@ -135,13 +97,38 @@ fn for_change(
     change: &ChangeMessage,
 ) -> Result<PrefetchResult, FatalError> {
     let key = keys::change_ref(id, &change.change_id, change.device);
-    let record = match pending.change_dedup_record(&key) {
-        Some(record) => Some(record),
-        None => read_row(tables, &key, row::decode_change_ref)?,
+    let record = match read_current_row(tables, pending, &key, row::decode_change_ref)? {
+        Some(ChangeRef::Edit(record)) => Some(record),
+        Some(ChangeRef::Other(number)) => {
+            let prior = read_change(tables, pending, id, number)?.change;
+            Some(derive_dedup_record(tables, pending, &prior, &change.op)?)
+        }
+        None => None,
     };
     let record = record.filter(|_| !planted::bug(planted::Bug::ChangeRepeated));
     let prefetched = PrefetchedRows { prior_change: record, ..PrefetchedRows::default() };
-    Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
+    Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq: None })
+}
+
+/// Returns the deduplication record of `prior`, a deletion or a reaction. A reaction whose text is
+/// gone cannot be compared, so it matches any reaction that is `retried`.
+fn derive_dedup_record(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    prior: &chat::Change,
+    retried: &MessageOp,
+) -> Result<ChangeDedupRecord, FatalError> {
+    let seq = prior.kind.seq().unwrap_or_default();
+    let op = match (&prior.kind, retried) {
+        (ChangeKind::Deleted { .. }, _) => MessageOp::Delete,
+        (_, MessageOp::React(text)) => {
+            let patch = read_patch(tables, pending, prior.conversation, seq)?;
+            MessageOp::React(patch.reaction_set_by(prior).unwrap_or(text).to_owned())
+        }
+        _ => MessageOp::React(String::new()),
+    };
+    let digest = Digest::from_op(seq, &op);
+    Ok(ChangeDedupRecord { number: prior.number, at: prior.at, digest, text_digest: None })
 }
 
 /// Prefetches the size of the custom data that an update of a group replaces.
@@ -174,11 +161,13 @@ fn for_expiry(
     let mut expiring = Vec::new();
     for seq in due.map(Seq) {
         let message = read_message(tables, pending, id, seq)?;
-        expiring.push(MessageWithPatch { message, patch: read_patch(tables, pending, id, seq)? });
+        let mut patch = read_patch(tables, pending, id, seq)?;
+        add_edited_fields(tables, pending, id, seq, &mut patch)?;
+        expiring.push(MessageWithPatch { message, patch });
     }
     Ok(PrefetchResult {
         prefetched: PrefetchedRows { expiring, ..PrefetchedRows::default() },
-        dedup_key: None,
+        ..PrefetchResult::default()
     })
 }
 
@@ -246,6 +235,7 @@ pub(super) fn read_message(
     row::decode_message(id, seq, &row).map(Arc::new).map_err(decode_failure)
 }
 
+/// Reads a patch without its edited fields.
 pub(super) fn read_patch(
     tables: &dyn Tables,
     pending: &PendingBatch,
@@ -255,35 +245,40 @@ pub(super) fn read_patch(
     if let Some(patch) = pending.patch(id, seq) {
         return Ok(patch);
     }
-    let stored = read_row(tables, &keys::patch(id, seq), row::decode_patch)?;
+    let stored = read_current_row(tables, pending, &keys::patch(id, seq), row::decode_patch)?;
     Ok(stored.unwrap_or_default())
 }
 
-/// Erases the text of earlier changes to a message that was deleted or has expired.
-pub(super) fn erase_edits(
+/// Completes a result of [`read_patch`].
+pub(super) fn add_edited_fields(
     tables: &dyn Tables,
-    pending: &mut PendingBatch,
+    pending: &PendingBatch,
     id: ConversationId,
-    numbers: &[ChangeNumber],
+    seq: Seq,
+    patch: &mut MessagePatch,
 ) -> Result<(), FatalError> {
-    for number in numbers {
-        let mut change = match pending.change(id, *number) {
-            Some(change) => change,
-            None => read_change(tables, id, *number)?,
-        };
-        change.kind.erase();
-        pending.put_change(change);
+    if !patch.is_edited() {
+        return Ok(());
     }
+    let read = |field| {
+        let key = keys::edited_field(id, seq, field);
+        read_current_row(tables, pending, &key, row::decode_patch).map(Option::unwrap_or_default)
+    };
+    patch.text = read(EditableField::Text)?.text;
+    patch.metadata.custom = read(EditableField::Custom)?.metadata.custom;
+    patch.metadata.mentions = read(EditableField::Mentions)?.metadata.mentions;
     Ok(())
 }
 
-fn read_change(
+/// Reads a change that must exist.
+pub(super) fn read_change(
     tables: &dyn Tables,
+    pending: &PendingBatch,
     id: ConversationId,
     number: ChangeNumber,
-) -> Result<Change, FatalError> {
+) -> Result<StoredChange, FatalError> {
     let decode = |bytes: &[u8]| row::decode_change(id, number, bytes);
-    let stored = read_row(tables, &keys::change(id, number), decode)?;
+    let stored = read_current_row(tables, pending, &keys::change(id, number), decode)?;
     stored.ok_or_else(|| {
         FatalError::new(format!("change {number} of conversation {id} is missing from the tables"))
     })

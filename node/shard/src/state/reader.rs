@@ -3,6 +3,7 @@
 //! Results reflect what the local replica has applied and may be stale. A caller that needs fresh
 //! data first performs a linearizable read on the shard's Raft group.
 
+mod changes;
 mod key_backup;
 mod moderation;
 
@@ -11,15 +12,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{
-    Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
-    ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, GrantEpoch, GroupOrigin, Member, MemberHistory, Message, MessageId, MessagePatch,
-    NameClaim, PushAddress, PushClaim, PushId, PushRegistration, SendDedupRecord, SenderState, Seq,
-    StorageUsage, UserId, UserProgress,
+    Asset, AssetCharge, AssetId, ChannelMember, Conversation, ConversationHead, ConversationId,
+    ConversationListEntry, ConversationView, Cursor, Device, DeviceId, GrantEpoch, GroupOrigin,
+    Member, MemberHistory, Message, MessageId, MessageIdHash, NameClaim, PushAddress, PushClaim,
+    PushId, PushRegistration, SenderState, Seq, StorageUsage, UserId, UserProgress,
 };
 use proto::DecodeError;
 use proto::keys;
-use proto::row::{self, Account, GroupInfo};
+use proto::row::{self, Account, GroupInfo, MessageRef};
 use serde_bytes::ByteBuf;
 use store::StoreError;
 use store::tables::{Direction, KeyRange, Tables};
@@ -216,6 +216,9 @@ impl ShardReader {
 
     /// Returns the messages in `range`, in its order. A read of more than a few on behalf of a
     /// user belongs in [`scan`](history::scan), which also bounds its bytes.
+    ///
+    /// Expired messages have no rows. A long range must start after them, or the scan steps over
+    /// the tombstones that their deletion has left in the tables.
     pub fn messages(
         &self,
         id: ConversationId,
@@ -253,56 +256,20 @@ impl ShardReader {
         Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
     }
 
-    /// Returns the patches of those messages in `from..=to` that have one. Only worth calling if
-    /// the conversation [has patches](ConversationHead::has_patches).
-    pub fn patches(
+    /// Returns the deduplication record of a message id that `device` has used. One point read.
+    pub fn dedup_record(
         &self,
         id: ConversationId,
-        from: Seq,
-        to: Seq,
-    ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
-        self.newest_patches(id, from, to, load::ROWS_MAX)
+        message_id: &MessageId,
+        device: DeviceId,
+    ) -> Result<Option<MessageRef>, StoreError> {
+        let key = keys::message_ref(id, MessageIdHash::new(id, message_id), device);
+        self.read_row(&key, row::decode_message_ref)
     }
 
-    /// Returns the last `limit` patches of the messages in `from..=to`.
-    pub(crate) fn newest_patches(
-        &self,
-        id: ConversationId,
-        from: Seq,
-        to: Seq,
-        limit: usize,
-    ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
-        let range = keys::patch_range(id, from, to.next());
-        let rows = self.tables.scan(
-            KeyRange::new(range.start, range.end),
-            Direction::Descending,
-            limit,
-        )?;
-        rows.iter()
-            .map(|(key, value)| {
-                let (_, seq) = keys::decode_patch(key).map_err(corrupt_row)?;
-                Ok((seq, row::decode_patch(value).map_err(corrupt_row)?))
-            })
-            .collect()
-    }
-
-    /// Returns up to `limit` changes with a number above `after`, in ascending order.
-    pub fn changes(
-        &self,
-        id: ConversationId,
-        after: ChangeNumber,
-        limit: usize,
-    ) -> Result<Vec<Change>, StoreError> {
-        let Some(from) = after.0.checked_add(1).map(ChangeNumber) else { return Ok(Vec::new()) };
-        let range = keys::change_range(id, from, ChangeNumber(u64::MAX));
-        let range = KeyRange::new(range.start, range.end);
-        let rows = self.tables.scan(range, Direction::Ascending, limit)?;
-        rows.iter()
-            .map(|(key, value)| {
-                let (id, number) = keys::decode_change(key).map_err(corrupt_row)?;
-                row::decode_change(id, number, value).map_err(corrupt_row)
-            })
-            .collect()
+    /// Returns the last expired message of a conversation, or 0.
+    pub fn expired_up_to(&self, id: ConversationId) -> Result<Seq, StoreError> {
+        Ok(self.head(id)?.map_or(Seq(0), |head| head.expired))
     }
 
     /// Returns whether `device` has made a change with this client change id.
@@ -355,8 +322,9 @@ impl ShardReader {
         &self,
         id: ConversationId,
         message_id: &MessageId,
-    ) -> Result<Vec<(DeviceId, SendDedupRecord)>, StoreError> {
-        let rows = load::scan_all(&*self.tables, keys::message_ref_range(id, message_id))?;
+    ) -> Result<Vec<(DeviceId, MessageRef)>, StoreError> {
+        let hash = MessageIdHash::new(id, message_id);
+        let rows = load::scan_all(&*self.tables, keys::message_ref_range(id, hash))?;
         rows.iter()
             .map(|(key, value)| {
                 let (_, _, device) = keys::decode_message_ref(key).map_err(corrupt_row)?;

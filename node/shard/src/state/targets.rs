@@ -1,22 +1,24 @@
-//! Prefetches as little of a changed message as `chat` needs, and caches what decides a refusal.
+//! Prefetches as little of a changed or retried message as `chat` needs, and caches what decides a refusal.
 //!
 //! A header is not a row of its own, so a miss reads the message. That happens once after a restart
 //! or an eviction, and the proposer pays for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{
     ChangeMessage, CleanupCommand, Command, Conversation, ConversationId, Message, MessageHeader,
-    MessagePatch, MessageWithPatch, PatchSummary, PrefetchedRows, Seq, TargetPart, WriteSet,
+    MessagePatch, MessageWithPatch, PatchSummary, PrefetchedRows, SendDedupRecord, Seq, TargetPart,
+    UserId, WriteSet,
 };
 use raft::FatalError;
 use store::tables::Tables;
 
 use super::cache::{CacheWeight, RowCache};
 use super::pending_batch::PendingBatch;
-use super::prefetch::{read_message, read_patch};
+use super::prefetch::{add_edited_fields, read_message, read_patch};
 
-/// The capacity of each of a shard's two caches, at about 150 bytes a row. An account on the default
+/// The capacity of each of a shard's three caches, at about 150 bytes a row. An account on the default
 /// quota cannot store so many of the largest messages.
 const CACHED_ROWS_MAX: usize = 8192;
 /// Smaller rows are not cached: they are cheap to read again, and would evict the large ones.
@@ -34,7 +36,19 @@ impl CacheWeight for PatchSummary {
     }
 }
 
-/// Reads the two rows of an existing message.
+/// What a send is compared with if its id is that of a stored message.
+struct PriorSend {
+    record: SendDedupRecord,
+    mentions: BTreeSet<UserId>,
+}
+
+impl CacheWeight for PriorSend {
+    fn row_count(&self) -> usize {
+        1 + self.mentions.len()
+    }
+}
+
+/// Reads the rows of an existing message.
 struct TargetReader<'a> {
     tables: &'a dyn Tables,
     pending: &'a PendingBatch,
@@ -57,7 +71,8 @@ impl TargetReader<'_> {
     }
 
     fn read_whole(&mut self, rows: &mut PrefetchedRows) -> Result<(), FatalError> {
-        let patch = rows.target_patch.take().map_or_else(|| self.patch(), Ok)?;
+        let mut patch = rows.target_patch.take().map_or_else(|| self.patch(), Ok)?;
+        add_edited_fields(self.tables, self.pending, self.id, self.seq, &mut patch)?;
         rows.target = Some(MessageWithPatch { message: self.message()?, patch });
         Ok(())
     }
@@ -71,15 +86,20 @@ pub(super) struct RowSource<'a> {
     pub(super) id: ConversationId,
 }
 
-/// The headers of large messages, and the summaries of large patches.
+/// The headers and digests of large messages, and the summaries of large patches.
 pub(super) struct TargetCache {
     headers: RowCache<(ConversationId, Seq), MessageHeader>,
+    sends: RowCache<(ConversationId, Seq), PriorSend>,
     summaries: RowCache<(ConversationId, Seq), PatchSummary>,
 }
 
 impl TargetCache {
     pub(super) fn new() -> Self {
-        Self { headers: RowCache::new(CACHED_ROWS_MAX), summaries: RowCache::new(CACHED_ROWS_MAX) }
+        Self {
+            headers: RowCache::new(CACHED_ROWS_MAX),
+            sends: RowCache::new(CACHED_ROWS_MAX),
+            summaries: RowCache::new(CACHED_ROWS_MAX),
+        }
     }
 
     /// Adds to `rows`, which has everything else, what `command` needs of the message that it changes.
@@ -95,12 +115,45 @@ impl TargetCache {
         match command {
             Command::Change(change) => self.for_change(reader(change.seq), state, change, rows),
             Command::Cleanup(cleanup) => match cleanup.target() {
+                Some(seq) if (Seq(1)..=state.head.expired).contains(&seq) => {
+                    rows.target_patch = Some(MessagePatch::default());
+                    Ok(())
+                }
                 Some(seq) if (Seq(1)..=state.head.last_seq).contains(&seq) => {
                     self.for_cleanup(reader(seq), cleanup, rows)
                 }
                 _ => Ok(()),
             },
             _ => Ok(()),
+        }
+    }
+
+    /// Adds to `rows` what a send needs of message `seq`, which has the same id and must exist.
+    pub(super) fn prefetch_prior_send(
+        &mut self,
+        source: RowSource<'_>,
+        seq: Seq,
+        rows: &mut PrefetchedRows,
+    ) -> Result<(), FatalError> {
+        let RowSource { tables, pending, id } = source;
+        if let Some(prior) = self.sends.get(&(id, seq)) {
+            rows.prior_send = Some(prior.record);
+            rows.prior_mentions.clone_from(&prior.mentions);
+            return Ok(());
+        }
+        let message = read_message(tables, pending, id, seq)?;
+        let digest = message.erased.is_none().then(|| message.body.digest());
+        let record = SendDedupRecord { seq, at: message.at, order: message.order, digest };
+        self.add_send(&message, record);
+        rows.prior_send = Some(record);
+        rows.prior_mentions.clone_from(&message.body.mentions);
+        Ok(())
+    }
+
+    fn add_send(&mut self, message: &Message, record: SendDedupRecord) {
+        if message.body.byte_len() >= LARGE_BYTES_MIN {
+            let prior = PriorSend { record, mentions: message.body.mentions.clone() };
+            self.sends.insert((message.conversation, message.seq), prior);
         }
     }
 
@@ -176,7 +229,10 @@ impl TargetCache {
 
     /// Follows what a command has written.
     pub(super) fn update(&mut self, id: ConversationId, writes: &WriteSet) {
-        if let Some(message) = &writes.message {
+        if let Some(message) = &writes.message
+            && let Some(record) = writes.dedup
+        {
+            self.add_send(message, record);
             self.add_message(message);
         }
         if let Some(written) = &writes.change
@@ -186,10 +242,12 @@ impl TargetCache {
             self.set_patch(id, seq, patch);
             if written.erased_message.is_some() {
                 self.headers.remove(&(id, seq));
+                self.sends.remove(&(id, seq));
             }
         }
-        for seq in writes.expired.iter().flat_map(|expired| &expired.removed_patches) {
+        for seq in writes.expired.iter().flat_map(|expired| &expired.removed) {
             self.headers.remove(&(id, *seq));
+            self.sends.remove(&(id, *seq));
             self.summaries.remove(&(id, *seq));
         }
     }
@@ -197,6 +255,7 @@ impl TargetCache {
     /// Evicts what exceeds the capacity. Called after each batch.
     pub(super) fn trim(&mut self) {
         self.headers.trim([].iter());
+        self.sends.trim([].iter());
         self.summaries.trim([].iter());
     }
 }

@@ -10,6 +10,7 @@ mod crashes;
 mod erasure;
 mod grant_epochs;
 mod key_backup;
+mod migration;
 mod moderation;
 mod outbox_delivery;
 mod reads;
@@ -17,6 +18,7 @@ mod replay;
 mod sizes;
 mod snapshots;
 mod splits;
+mod stored_bytes;
 mod worker_events;
 
 use std::sync::Arc;

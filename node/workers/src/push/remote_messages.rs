@@ -164,7 +164,7 @@ impl FindRecipients {
 /// Returns the user who sent all messages from `first` on, if there is one and they are few.
 fn only_sender(replica: &ShardReader, first: CanonicalId) -> Result<Option<UserId>, StoreError> {
     let range = MessageRange {
-        after: Seq(first.seq.0.saturating_sub(1)),
+        after: Seq(first.seq.0.saturating_sub(1)).max(replica.expired_up_to(first.conversation)?),
         before: None,
         limit: SENDERS_READ_MAX,
         direction: Direction::OldestFirst,

@@ -15,6 +15,8 @@ pub(super) fn samples() -> Vec<Sample> {
     let asset_id = AssetId::new(*b"0123456789abcdef");
     let push = chat::PushId(0x0123_4567_89ab_cdef);
     let address = chat::PushAddress([7; 32]);
+    let hash = chat::MessageIdHash::new(id, &message_id);
+    let field = keys::EditableField::Custom;
     let all = [
         ("head", Key::Head(id), keys::head(id)),
         ("member", Key::Member(id, alice.clone()), keys::member(id, &alice)),
@@ -23,9 +25,17 @@ pub(super) fn samples() -> Vec<Sample> {
         ("sender_state", Key::SenderState(id, device), keys::sender_state(id, device)),
         ("cursor", Key::Cursor(id, device), keys::cursor(id, device)),
         ("message", Key::Message(id, Seq(300)), keys::message(id, Seq(300))),
-        ("message_ref", Key::MessageRef(id, message_id.clone(), device), {
-            keys::message_ref(id, &message_id, device)
-        }),
+        (
+            "message_ref_hashed",
+            Key::MessageRef(id, hash, device),
+            keys::message_ref(id, hash, device),
+        ),
+        ("chain_checkpoint", Key::ChainCheckpoint(id), keys::chain_checkpoint(id)),
+        (
+            "edited_field",
+            Key::EditedField(id, Seq(300), field),
+            keys::edited_field(id, Seq(300), field),
+        ),
         ("user", Key::User(alice.clone()), keys::user(&alice)),
         ("device", Key::Device(alice.clone(), device), keys::device(&alice, device)),
         ("link", Key::ListEntry(alice.clone(), id), keys::list_entry(&alice, id)),
@@ -84,7 +94,12 @@ pub(super) fn samples() -> Vec<Sample> {
         ("scrub", Key::Scrub, keys::scrub()),
         ("audit", Key::Audit(AUDIT_ID), keys::audit(AUDIT_ID)),
     ];
-    all.into_iter().map(|(name, key, bytes)| sample(name, key, bytes, keys::parse)).collect()
+    let converted = super::retired("message_ref", Key::MessageRef(id, hash, device), |key| {
+        let mut converter = proto::migration::RowConverter::default();
+        keys::parse(&converter.convert(key.to_vec().into(), Default::default())?[0].0)
+    });
+    let current = all.into_iter().map(|(name, key, bytes)| sample(name, key, bytes, keys::parse));
+    current.chain([converted]).collect()
 }
 
 const AUDIT_ID: keys::AuditId = keys::AuditId { at_ms: 1, index: 2, command: 3 };

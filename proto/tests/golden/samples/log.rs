@@ -274,7 +274,15 @@ pub(super) fn samples() -> Vec<Sample> {
         ("send_referring", conversation(with_references)),
         ("send_with_grant_epoch", conversation(with_epoch)),
         ("confirm_hidden", conversation(hidden)),
-        ("change_edit", conversation(change(MessageOp::edit("Hello!")))),
+        (
+            "change_edit",
+            conversation(change(MessageOp::Edit(chat::MessageEdit {
+                text: Some("Hello!".into()),
+                stores_unchanged: true,
+                ..Default::default()
+            }))),
+        ),
+        ("change_edit_omitting", conversation(change(MessageOp::edit("Hello!")))),
         ("change_delete", conversation(change(MessageOp::Delete))),
         ("change_react", conversation(change(MessageOp::React("+1".into())))),
         (

@@ -7,8 +7,8 @@ use chat::{
     Asset, AssetCharge, Body, Chain, ChangeDedupRecord, ChangeNumber, ConversationHead,
     ConversationKind, ConversationListEntry, Cursor, DeadLetter, Device, Digest, EncryptionState,
     Epoch, GrantEpoch, HistoryVisibility, Holder, ListTarget, Member, Message, OrderNumber,
-    OutboxOp, PushNotification, PushRegistration, Retention, Role, SendDedupRecord, SenderState,
-    Seq, StorageUsage, Timestamp,
+    OutboxOp, PushNotification, PushRegistration, Retention, Role, SenderState, Seq, StorageUsage,
+    Timestamp,
 };
 use proto::{row, rows};
 
@@ -63,12 +63,9 @@ pub(super) fn samples() -> Vec<Sample> {
         public_read: read,
         changes,
     };
-    let message_ref = SendDedupRecord {
-        seq: Seq(300),
-        at: message().at,
-        order: OrderNumber(17),
-        digest: Some(body().digest()),
-    };
+    let message_ref =
+        row::MessageRef::Expired { seq: Seq(300), at: message().at, order: OrderNumber(17) };
+    let stored_ref = row::MessageRef::Stored(Seq(300));
     let account = row::Account {
         cleanup: chat::Cleanup::default(),
         origin: chat::AccountOrigin::Password,
@@ -178,8 +175,21 @@ pub(super) fn samples() -> Vec<Sample> {
         ),
         sample("cursor", cursor.clone(), row::encode_cursor(&cursor), row::decode_cursor),
         sample("message", stored.clone(), row::encode_message(&stored), read_message),
+        super::retired("message_ref", message_ref, row::decode_message_ref),
         sample(
-            "message_ref",
+            "message_ref_stored",
+            stored_ref,
+            row::encode_message_ref(&stored_ref),
+            row::decode_message_ref,
+        ),
+        sample(
+            "chain_checkpoint",
+            Chain([7; 32]),
+            row::encode_chain_checkpoint(&Chain([7; 32])),
+            row::decode_chain_checkpoint,
+        ),
+        sample(
+            "message_ref_expired",
             message_ref,
             row::encode_message_ref(&message_ref),
             row::decode_message_ref,
@@ -385,7 +395,11 @@ fn change_samples() -> Vec<Sample> {
         text_digest: None,
     };
     let salted = Message { body: Body { salt: chat::Salt([9; 16]), ..body() }, ..message() };
-    let edit = ChangeDedupRecord { text_digest: Some(Digest([4; 32])), ..change_ref };
+    let edit = ChangeDedupRecord { text_digest: Some(Digest([4; 32])), ..change_ref }.into();
+    let change_ref = change_ref.into();
+    let kind = chat::ChangeKind::Edited { seq: Seq(300), text: None, metadata: Default::default() };
+    let same_text = row::StoredChange::new(change(kind), Some(row::TextSource::Message));
+    let read_change = |bytes: &[u8]| row::decode_change(direct(), ChangeNumber(9), bytes);
     let mut samples = vec![
         sample("message_salted", salted.clone(), row::encode_message(&salted), read_message),
         sample("change_ref_edit", edit, row::encode_change_ref(&edit), row::decode_change_ref),
@@ -408,8 +422,10 @@ fn change_samples() -> Vec<Sample> {
             read_message,
         ),
         sample("patch", patch(), row::encode_patch(&patch()), row::decode_patch),
+        sample("edited_same_text", same_text.clone(), row::encode_change(&same_text), read_change),
+        super::retired("change_ref", change_ref, row::decode_change_ref),
         sample(
-            "change_ref",
+            "change_ref_number",
             change_ref,
             row::encode_change_ref(&change_ref),
             row::decode_change_ref,
@@ -417,9 +433,9 @@ fn change_samples() -> Vec<Sample> {
         sample("settings", SETTINGS, settings(), row::decode_settings),
     ];
     samples.extend(changes().into_iter().map(|(name, kind)| {
-        let value = change(kind);
+        let value = row::StoredChange { change: change(kind), text_source: None };
         let bytes = row::encode_change(&value);
-        sample(name, value, bytes, |bytes| row::decode_change(direct(), ChangeNumber(9), bytes))
+        sample(name, value, bytes, read_change)
     }));
     samples
 }

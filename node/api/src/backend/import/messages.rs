@@ -13,6 +13,7 @@ use chat::{
     UserId,
 };
 use futures::future::try_join_all;
+use proto::row::MessageRef;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::MessageRange;
@@ -385,10 +386,14 @@ impl<'a> Planner<'a> {
         if let Some(earlier) = planned.find(|earlier| earlier.sender == line.sender) {
             return Ok(Some(is_same(earlier.sent_at, &earlier.text, &earlier.custom)));
         }
-        let records = self.seqs_of(line.conversation, &line.id)?;
-        let device = DeviceId::import(&line.sender);
-        let Some((_, seq)) = records.into_iter().find(|(its, _)| *its == device) else {
+        if self.last_stored_seq == Seq(0) {
             return Ok(None);
+        }
+        let device = DeviceId::import(&line.sender);
+        let seq = match self.replica.dedup_record(line.conversation, &line.id, device)? {
+            Some(MessageRef::Stored(seq)) => seq,
+            Some(MessageRef::Expired { at, .. }) => return Ok(Some(at == line.sent_at)),
+            None => return Ok(None),
         };
         Ok(Some(self.message(line.conversation, seq)?.is_none_or(|stored| match stored.erased {
             Some(_) => stored.at == line.sent_at,
@@ -405,23 +410,23 @@ impl<'a> Planner<'a> {
         conversation: ConversationId,
         id: &MessageId,
     ) -> Result<Option<(Seq, Option<Seq>)>, StoreError> {
-        if let Some(seq) = self.seqs_of(conversation, id)?.into_iter().map(|(_, seq)| seq).min() {
+        if let Some(seq) = self.first_seq_of(conversation, id)? {
             return Ok(Some((seq, self.message(conversation, seq)?.and_then(|it| it.body.thread))));
         }
         Ok(self.planned.get(id).and_then(|all| all.first()).map(|first| (first.seq, first.thread)))
     }
 
-    /// Returns each device that has stored a message with this id, and its seq.
-    fn seqs_of(
+    /// Returns the first stored message with this id, from any device.
+    fn first_seq_of(
         &self,
         conversation: ConversationId,
         id: &MessageId,
-    ) -> Result<Vec<(DeviceId, Seq)>, StoreError> {
+    ) -> Result<Option<Seq>, StoreError> {
         if self.last_stored_seq == Seq(0) {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let records = self.replica.dedup_records(conversation, id)?.into_iter();
-        Ok(records.map(|(device, record)| (device, record.seq)).collect())
+        Ok(records.map(|(_, record)| record.seq()).min())
     }
 
     fn message(&self, id: ConversationId, seq: Seq) -> Result<Option<Message>, StoreError> {

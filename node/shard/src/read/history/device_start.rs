@@ -56,10 +56,11 @@ impl DeviceStart {
 
 impl ShardReader {
     /// Returns the last message of a conversation that is older than `at`, or 0. Times never decrease
-    /// within a conversation, so this is a binary search.
+    /// within a conversation, so this is a binary search. Expired messages count as older.
     pub fn last_seq_before(&self, id: ConversationId, at: Timestamp) -> Result<Seq, StoreError> {
-        let mut low = 0;
-        let mut high = self.head(id)?.map_or(0, |head| head.last_seq.0);
+        let Some(head) = self.head(id)? else { return Ok(Seq(0)) };
+        let mut low = head.expired.0;
+        let mut high = head.last_seq.0;
         while low < high {
             let middle = low + (high - low).div_ceil(2);
             let message = self.messages(id, MessageRange::single(Seq(middle)))?.pop();

@@ -249,9 +249,9 @@ impl VisibleHistory {
             replica.dedup_records(self.id, &id).map_err(|error| problems::from_store(&error))?;
         // Expired messages still resolve, so that a client that read up to one can continue after
         // it.
-        let mut candidates = matches.iter().filter(|(_, found)| found.seq >= self.expired.0);
+        let mut candidates = matches.iter().filter(|(_, found)| found.seq() >= self.expired.0);
         match (candidates.next(), candidates.next()) {
-            (Some((_, found)), None) => Ok(found.seq),
+            (Some((_, found)), None) => Ok(found.seq()),
             (Some(_), Some(_)) => {
                 let detail = "several devices used this messageId in this conversation; use the \
                      canonicalId";

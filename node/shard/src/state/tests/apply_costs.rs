@@ -68,7 +68,8 @@ async fn duplicates_and_refusals_do_not_read_a_handshake() {
 
     let shard = &mut shard.reopen();
     assert!(matches!(cheaply(shard, react("bob", "r", "")), Outcome::Duplicate(_)));
-    assert_eq!(cheaply(shard, react("bob", "r", "x")), Outcome::Conflict(Conflict::ChangeIdUsed));
+    let reused = change("bob", "r", MessageOp::Delete);
+    assert_eq!(cheaply(shard, reused), Outcome::Conflict(Conflict::ChangeIdUsed));
     assert_eq!(cheaply(shard, react("bob", "s", "x")), Outcome::Refused(Refusal::EncryptedOnly));
     assert_eq!(cheaply(shard, react("eve", "s", "")), Outcome::Refused(Refusal::NotAMember));
     let delete = change("alice", "d", MessageOp::Delete);
@@ -95,6 +96,19 @@ async fn duplicates_and_refusals_read_neither_a_long_text_nor_its_edit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reused_id_reads_a_large_message_at_most_once() {
+    let mut shard = shard_with(create_group("team", "alice", &[]), large_text());
+    let reuse = || in_team(chat::Command::Send(message("alice", 1, "m", None)));
+    let conflict = Outcome::Conflict(Conflict::MessageIdUsed);
+    assert_eq!(cheaply(&mut shard, reuse()), conflict);
+    let shard = &mut shard.reopen();
+    assert!(metered(shard, reuse()).1 > LARGE, "the read is paid for");
+    assert_eq!(cheaply(shard, reuse()), conflict);
+    shard.run(&[change("alice", "d", MessageOp::Delete)]);
+    assert!(matches!(cheaply(shard, reuse()), Outcome::Duplicate(_)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn cached_header_and_summary_end_with_the_content() {
     let cluster_retention = Some(chat::Retention(1));
     let expire = in_team(chat::Command::Expire { up_to: Seq(1), cluster_retention });
@@ -117,10 +131,12 @@ async fn small_command_pays_for_the_large_rows_that_it_reads_and_writes() {
     let mut copies = |command| metered(shard, command).1 / LARGE;
     assert_eq!(copies(change("alice", "r", MessageOp::React("x".into()))), 1, "the feed's event");
     let edit = change("alice", "e", MessageOp::Edit(Default::default()));
-    assert_eq!(copies(edit), 3, "reads the message; writes the change and the patch");
+    assert_eq!(copies(edit), 1, "reads the message");
+    let edit = change("alice", "f", MessageOp::edit("y".repeat(LARGE)));
+    assert_eq!(copies(edit), 4, "also the command, the change and the current text");
     let mut reply = message("alice", 1, "reply", None);
     reply.body.thread = Some(Seq(1));
-    assert_eq!(copies(in_team(chat::Command::Send(reply))), 2, "reads and writes the patch");
+    assert_eq!(copies(in_team(chat::Command::Send(reply))), 0, "the patch has no text");
     assert_eq!(copies(change("alice", "d", MessageOp::Delete)), 3, "reads all three");
 }
 

@@ -45,20 +45,18 @@ fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
     );
     shard.run(&[send(1, "m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans), (0, 0), "the first message set the greatest deduplication key");
+    assert_eq!((gets, scans), (1, 0), "the deduplication record");
     assert_eq!(
         written.len(),
         6,
         "message, deduplication record, head, sender state, feed, applied state"
     );
-    shard.run(&[send(1, "m3")]);
-    assert_eq!(tables.take_counts().0, 0, "an id above the greatest key needs no lookup");
-    shard.run(&[send(1, "k"), send(1, "m2"), send(2, "m9"), send(2, "m8"), send(1, "m9")]);
-    assert_eq!(tables.take_counts().0, 4, "every other id needs one lookup");
+    shard.run(&[send(1, "m2")]);
+    assert_eq!(tables.take_counts().0, 2, "a retry also reads the message");
     shard.machine.shrink_caches(0);
     shard.run(&[send(1, "n1")]);
     let (gets, scans, _) = tables.take_counts();
-    assert_eq!((gets, scans), (0, 2), "after an eviction, the state and the greatest key");
+    assert_eq!((gets, scans), (1, 1), "after an eviction, also the state");
 }
 
 #[test]
@@ -119,13 +117,17 @@ fn change_adds_no_cost_to_other_messages() {
     shard.run(&[change("c1", MessageOp::edit("one"))]);
     let (gets, scans, written) = tables.take_counts();
     assert_eq!((gets, scans), (3, 0), "deduplication record, message, patch");
-    assert_eq!(written.len(), 7, "change, deduplication, patch, head, usage, feed, applied state");
+    assert_eq!(
+        written.len(),
+        8,
+        "change, deduplication, patch, text, head, usage, feed, applied state"
+    );
     shard.run(&[send("m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans, written.len()), (0, 0, 6), "the same cost as without any change");
+    assert_eq!((gets, scans, written.len()), (1, 0, 6), "the same cost as without any change");
     shard.run(&[change("c2", MessageOp::Delete)]);
     let (_, _, written) = tables.take_counts();
-    assert_eq!(written.len(), 10, "also the erased message, its deduplication record and its edit");
+    assert_eq!(written.len(), 10, "also the erased message and its edit");
 }
 
 #[test]
@@ -204,7 +206,7 @@ fn expiry_erases_text_and_edits_from_every_row() {
             shard.rows().iter().any(holds)
         };
         assert!(!is_stored("secret") && !is_stored("text of m1"), "in one batch: {one_batch}");
-        assert!(is_stored("m1"), "the message id is retained");
+        assert!(!is_stored("m1"), "only a hash of the message id is retained");
     }
 }
 
@@ -490,8 +492,8 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
             (tables.take_rows_read(), written)
         });
         // Rows read and written by a cold send, a warm one, a read mark, a reaction, a join and a
-        // leave. The cold send also reads four rows of state and the greatest deduplication key.
-        assert_eq!(costs, [(6, 6), (1, 6), (1, 2), (5, 7), (3, 6), (2, 7)], "{count} members");
+        // leave. The cold send also reads four rows of state.
+        assert_eq!(costs, [(6, 6), (2, 6), (1, 2), (5, 7), (3, 6), (2, 7)], "{count} members");
         let loaded = shard.reader().conversation(team()).expect("no error").expect("it exists");
         assert_eq!(
             tables.take_rows_read(),

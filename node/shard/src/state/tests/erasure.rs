@@ -64,7 +64,7 @@ fn deletion_and_expiry_erase_everything_that_could_confirm_a_guess() {
         let retention = Some(Retention(1));
         let retain = in_chat(chat::Command::SetRetention { by: user("alice"), retention });
         shard.run(&[send("314159"), edit("271828"), retain]);
-        assert_eq!(remnants(&shard), [true; 5]);
+        assert_eq!(remnants(&shard), [true, true, true, false, true]);
         let conflicts = [Conflict::MessageIdUsed, Conflict::ChangeIdUsed].map(Outcome::Conflict);
         assert_eq!(shard.run(&[send("000000"), edit("000000")]), conflicts);
 

@@ -62,7 +62,7 @@ fn message_id_is_found_for_every_device_that_used_it() {
     let records = |name: &str| {
         let message_id = MessageId::parse(name).expect("valid");
         let records = shard.reader().dedup_records(id, &message_id).expect("no error");
-        records.iter().map(|(device, record)| (device.0, record.seq.0)).collect::<Vec<_>>()
+        records.iter().map(|(device, record)| (device.0, record.seq().0)).collect::<Vec<_>>()
     };
     assert_eq!(records("m1"), [(2, 1), (7, 10)]);
     assert_eq!(records("m2"), [(1, 2)]);

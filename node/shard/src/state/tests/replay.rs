@@ -149,8 +149,7 @@ fn shard_matches_the_reference_model() {
         let all =
             |id| shard.reader().messages(id, MessageRange::after(Seq(0), 999)).expect("no error");
         for (id, up_to) in &model.expired {
-            let old = all(*id).into_iter().filter(|message| message.seq <= *up_to);
-            assert!(old.into_iter().all(|message| message.body.text.is_empty()), "seed {seed}");
+            assert!(all(*id).iter().all(|message| message.seq > *up_to), "seed {seed}");
             let patches = shard.reader().patches(*id, Seq(1), *up_to).expect("no error");
             assert!(patches.is_empty(), "seed {seed}");
             expired += 1;
@@ -181,6 +180,7 @@ struct ReferenceModel {
     change_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), ChangeDedupRecord>,
     messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
     patches: BTreeMap<(ConversationId, Seq), MessagePatch>,
+    reactions: BTreeMap<(ConversationId, ChangeNumber), Seq>,
     expired: BTreeMap<ConversationId, Seq>,
     departures: BTreeMap<ConversationId, BTreeMap<UserId, chat::Departure>>,
 }
@@ -205,7 +205,8 @@ impl ReferenceModel {
             chat::Command::Send(send) => {
                 let key = (id, send.device, send.message_id.clone());
                 prefetched.prior_send = self.send_dedup.get(&key).map(|record| {
-                    let has_content = self.messages[&(id, record.seq)].erased.is_none();
+                    let has_content =
+                        self.messages.get(&(id, record.seq)).is_some_and(|it| it.erased.is_none());
                     SendDedupRecord { digest: record.digest.filter(|_| has_content), ..*record }
                 });
             }
@@ -213,6 +214,14 @@ impl ReferenceModel {
                 let key = (id, change.device, change.change_id.clone());
                 prefetched.prior_change = self.change_dedup.get(&key).copied();
                 let patch = self.patches.get(&(id, change.seq)).cloned().unwrap_or_default();
+                // A reaction that is no longer stored matches any other to the same message.
+                if let Some(prior) = &mut prefetched.prior_change
+                    && matches!(change.op, MessageOp::React(_))
+                    && self.reactions.get(&(id, prior.number)) == Some(&change.seq)
+                    && !patch.change_numbers().contains(&prior.number)
+                {
+                    prior.digest = chat::Digest::from_op(change.seq, &change.op);
+                }
                 let message = self.messages.get(&(id, change.seq)).cloned();
                 prefetched.target = message.map(|message| MessageWithPatch { message, patch });
             }
@@ -232,14 +241,18 @@ impl ReferenceModel {
         }
         if let Some(expired) = &applied.writes.expired {
             self.expired.insert(id, expired.up_to);
-            let erased = expired.messages.iter().cloned();
-            self.messages.extend(erased.map(|message| ((id, message.seq), message)));
-            expired.removed_patches.iter().for_each(|seq| drop(self.patches.remove(&(id, *seq))));
+            for seq in &expired.removed {
+                self.messages.remove(&(id, *seq));
+                self.patches.remove(&(id, *seq));
+            }
         }
         let (chat::Command::Change(change), Some(recorded)) = (command, &applied.writes.change)
         else {
             return;
         };
+        if let MessageOp::React(_) = change.op {
+            self.reactions.insert((id, recorded.change.number), change.seq);
+        }
         let dedup_record =
             recorded.dedup.expect("a change of a message has a deduplication record");
         self.change_dedup.insert((id, change.device, change.change_id.clone()), dedup_record);

@@ -346,7 +346,7 @@ fn concurrent_readers_see_consistent_conversations() {
                     .expect("the conversation has a head");
                 let messages =
                     reader.messages(id, MessageRange::after(Seq(0), 1000)).expect("no error");
-                let last = messages.last().map(|message| message.seq).unwrap_or_default();
+                let last = messages.last().map_or(conversation.head.expired, |message| message.seq);
                 assert!(last >= conversation.head.last_seq, "seed {seed}: a message is missing");
             }
             counted.fetch_add(1, Ordering::Relaxed);
@@ -357,6 +357,30 @@ fn concurrent_readers_see_consistent_conversations() {
         transfer_snapshot(&ahead, &mut behind).expect("no failure is injected");
         assert!(checks.load(Ordering::Relaxed) > 10, "the rows were moved in many writes");
     }
+}
+
+/// A client would take a reaction without its text for a removal, and never read it again.
+#[test]
+fn reaction_is_not_visible_before_its_text_during_installation() {
+    let id = direct("alice", "bob");
+    let mut ahead = TestShard::new();
+    for seq in (1..=12).map(Seq) {
+        let change_id = MessageId::parse(&seq.to_string()).expect("valid");
+        let send = send_direct("alice", "bob", 1, change_id.as_str(), None);
+        let op = MessageOp::React("+1".to_owned());
+        let react = ChangeMessage { by: user("bob"), device: DeviceId(2), change_id, seq, op };
+        ahead.run(&[send, Command::Conversation { id, command: chat::Command::Change(react) }]);
+    }
+    let expected = ahead.reader().changes(id, ChangeNumber(0), 99).expect("no error");
+    let after_write = move |tables: &MemoryTables| {
+        let found = ShardReader::new(Arc::new(tables.clone())).changes(id, ChangeNumber(0), 99);
+        assert!(expected.starts_with(&found.expect("no error")));
+    };
+    let writes_left = AtomicUsize::new(usize::MAX);
+    let tables = FailingTables { inner: MemoryTables::new(), writes_left, after_write };
+    let mut behind = TestShard::open(Arc::new(tables));
+    transfer_snapshot(&ahead, &mut behind).expect("no failure is injected");
+    assert_eq!(behind.rows(), ahead.rows());
 }
 
 /// Messages are installed first. Until the other rows follow, a removed member still appears to be

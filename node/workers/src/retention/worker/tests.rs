@@ -76,7 +76,7 @@ fn add_conversations(fake: &FakeCluster, count: u64) -> Vec<ConversationId> {
 /// Returns how many of `ids` still have the text of their second message.
 fn unexpired_count(fake: &FakeCluster, ids: &[ConversationId]) -> usize {
     let second = |id: &ConversationId| fake.messages(*id, MessageRange::single(Seq(2)));
-    ids.iter().filter(|id| second(id).expect("memory")[0].erased.is_none()).count()
+    ids.iter().filter(|id| second(id).expect("memory").iter().any(|it| it.erased.is_none())).count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -250,7 +250,7 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
     assert!(is_indexed());
     assert_eq!(worker.check(id, fake.clock.now(), None).await.1.next, None);
     let last = fake.messages(id, MessageRange::single(Seq(EXPIRE_MAX + 1))).expect("memory");
-    assert!(last[0].erased.is_some() && !is_indexed());
+    assert!(last.is_empty() && !is_indexed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -298,6 +298,6 @@ async fn deleted_direct_conversation_loses_the_handshake_of_a_blocked_and_delete
     fake.clock.advance(1000);
     RetentionChecker::new(fake.shards()).check(id, fake.clock.now(), None).await;
     let stored = fake.messages(id, shard::read::history::MessageRange::single(seq));
-    assert!(stored.expect("in memory")[0].body.encrypted.is_none());
+    assert!(stored.expect("in memory").is_empty());
     fake.conversation(id).expect("in memory").expect("the head stays").assert_invariants();
 }

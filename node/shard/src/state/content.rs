@@ -1,0 +1,134 @@
+//! Writes the rows that hold, refer to or index the content of messages after a command has changed
+//! it (decision 0094).
+
+use chat::{
+    Change, ChangeKind, ChangeNumber, ChangeWriteSet, ConversationHead, ConversationId,
+    ExpiryWriteSet, MessagePatch, MessageWithPatch, PrefetchedRows, Seq, WriteSet,
+};
+use proto::keys::{self, EditableField};
+use proto::row::{self, StoredChange, TextSource};
+use raft::FatalError;
+use store::tables::Tables;
+
+use super::pending_batch::PendingBatch;
+use super::prefetch::read_change;
+use super::threads;
+
+/// Adds the rows of one conversation to a batch.
+pub(super) struct ContentWriter<'a> {
+    pub(super) tables: &'a dyn Tables,
+    pub(super) pending: &'a mut PendingBatch,
+    pub(super) id: ConversationId,
+    /// The head after the command.
+    pub(super) head: &'a ConversationHead,
+}
+
+impl ContentWriter<'_> {
+    pub(super) fn record(
+        &mut self,
+        writes: &WriteSet,
+        prefetched: &PrefetchedRows,
+    ) -> Result<(), FatalError> {
+        if let Some(message) = &writes.message {
+            threads::record_reply(self.tables, self.pending, self.head, message, true)?;
+        }
+        if let Some(written) = &writes.change {
+            self.record_change(written, prefetched)?;
+        }
+        if let Some(expired) = &writes.expired {
+            self.record_expiry(expired, &prefetched.expiring)?;
+        }
+        Ok(())
+    }
+
+    fn record_change(
+        &mut self,
+        written: &ChangeWriteSet,
+        prefetched: &PrefetchedRows,
+    ) -> Result<(), FatalError> {
+        let change = &written.change;
+        let kept = prefetched.patch().filter(|_| written.keeps_text);
+        let text_source = kept.map(|patch| self.text_source(patch)).transpose()?;
+        self.pending.put_change(&StoredChange::new(Change::clone(change), text_source));
+        let Some(seq) = change.kind.seq() else { return Ok(()) };
+        let is_deletion = written.erased_message.is_some();
+        if let Some(before) = prefetched.patch()
+            && let Some(mut after) = written.patch.clone()
+            && (is_deletion || !planted::bug(planted::Bug::EditNotStored))
+        {
+            if let ChangeKind::Reacted { .. } = change.kind {
+                let replaced = before.reactions.get(&change.by);
+                self.pending.erased_bytes += replaced.map_or(0, |it| it.text.len()) as u64;
+            } else {
+                self.write_edited_fields(seq, before.clone(), &mut after);
+            }
+            self.pending.put_patch(self.id, seq, after);
+        }
+        if is_deletion && let Some(original) = &prefetched.target {
+            self.erase_edits(&written.erased_edits)?;
+            self.unindex(original)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the row that has the current text of a message with this patch, and keeps it.
+    fn text_source(&self, patch: &MessagePatch) -> Result<TextSource, FatalError> {
+        let Some(last) = patch.edits.last() else { return Ok(TextSource::Message) };
+        let stored = read_change(self.tables, self.pending, self.id, *last)?;
+        Ok(stored.text_source.unwrap_or(TextSource::Edit(*last)))
+    }
+
+    /// Takes the edited fields out of `after`, and writes those that differ from `before`.
+    fn write_edited_fields(
+        &mut self,
+        seq: Seq,
+        mut before: MessagePatch,
+        after: &mut MessagePatch,
+    ) {
+        for field in EditableField::ALL {
+            let value = row::take_edited_field(after, field);
+            if value != row::take_edited_field(&mut before, field) {
+                self.pending.charged_bytes += value.as_ref().map_or(0, |value| value.len());
+                self.pending.uncached_rows.insert(keys::edited_field(self.id, seq, field), value);
+            }
+        }
+    }
+
+    fn record_expiry(
+        &mut self,
+        expired: &ExpiryWriteSet,
+        originals: &[MessageWithPatch],
+    ) -> Result<(), FatalError> {
+        let checkpoint = row::encode_chain_checkpoint(&expired.checkpoint);
+        self.pending.uncached_rows.insert(keys::chain_checkpoint(self.id), Some(checkpoint));
+        self.erase_edits(&expired.erased_edits)?;
+        for original in originals {
+            let seq = original.message.seq;
+            self.pending.remove_message(&original.message);
+            // Most messages have no patch, and deleting a missing row would still leave a tombstone.
+            let key = keys::patch(self.id, seq);
+            if self.tables.get(&key)?.is_some() {
+                self.pending.uncached_rows.insert(key, None);
+            }
+            self.write_edited_fields(seq, original.patch.clone(), &mut MessagePatch::default());
+            self.unindex(original)?;
+        }
+        Ok(())
+    }
+
+    /// Erases the content of the edits of a message that was deleted or has expired.
+    fn erase_edits(&mut self, numbers: &[ChangeNumber]) -> Result<(), FatalError> {
+        for number in numbers {
+            let mut change = read_change(self.tables, self.pending, self.id, *number)?.change;
+            change.kind.erase();
+            self.pending.put_change(&StoredChange::new(change, None));
+        }
+        Ok(())
+    }
+
+    /// Removes a message whose content is erased from the indexes of attachments and threads.
+    fn unindex(&mut self, original: &MessageWithPatch) -> Result<(), FatalError> {
+        self.pending.erase_content(original);
+        threads::record_reply(self.tables, self.pending, self.head, &original.message, false)
+    }
+}
