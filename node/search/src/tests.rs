@@ -108,10 +108,11 @@ impl Fixture {
     }
 
     fn change(&self, seq: u64, op: MessageOp) {
+        let head = self.fake.head(self.id).expect("memory").expect("it exists");
         self.apply(&Command::Change(ChangeMessage {
             by: self.alice.user.clone(),
             device: self.alice.device,
-            change_id: MessageId::parse(&format!("c{seq}{op:?}")).expect("valid"),
+            change_id: MessageId::parse(&format!("c{}", head.last_change)).expect("valid"),
             seq: Seq(seq),
             op,
         }));
