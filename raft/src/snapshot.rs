@@ -2,5 +2,6 @@
 
 pub(crate) mod admission;
 pub(crate) mod log_holds;
+pub(crate) mod reader;
 pub(crate) mod receiver;
 pub(crate) mod sender;

@@ -131,6 +131,7 @@ fn group_network(
         network: inner.network.clone(),
         snapshot_permits: inner.snapshot_permits.clone(),
         chunk_bytes: inner.config.chunk_bytes,
+        threading: inner.config.threading,
         log,
         status,
     }

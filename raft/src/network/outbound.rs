@@ -5,7 +5,6 @@
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures::{
     FutureExt as _, Stream, StreamExt as _,
     future::BoxFuture,
@@ -32,9 +31,7 @@ use crate::type_config::{
     AppendEntriesRequest, AppendResult, Snapshot, TransferLeaderRequest, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
-use crate::{
-    FatalError, GroupId, GroupStatus, Network, NetworkError, NodeHealth, NodeId, RowReader,
-};
+use crate::{GroupId, GroupStatus, Network, NetworkError, NodeHealth, NodeId, ThreadingMode};
 
 /// The initial delay before an unreachable node is retried.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -51,6 +48,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) snapshot_permits: Arc<Semaphore>,
     pub(crate) chunk_bytes: usize,
+    pub(crate) threading: ThreadingMode,
     pub(crate) log: Arc<SharedLogState>,
     pub(crate) status: watch::Receiver<GroupStatus>,
 }
@@ -301,24 +299,4 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 fn to_error_source(error: io::Error) -> openraft::impls::BoxedErrorSource {
     use openraft::errors::ErrorSource as _;
     openraft::impls::BoxedErrorSource::from_error(&error)
-}
-
-/// Lazily encodes `rows` as a stream of snapshot chunks, followed by an end chunk with the row
-/// count.
-pub(crate) fn encode_chunks(
-    rows: Box<dyn RowReader>,
-    bytes_max: usize,
-) -> impl Stream<Item = Result<Bytes, FatalError>> + Send + 'static {
-    stream::try_unfold(Some((rows, 0u64)), move |state| async move {
-        let Some((mut rows, sent)) = state else {
-            return Ok(None);
-        };
-        match rows.next_chunk(bytes_max)? {
-            Some(batch) => {
-                let sent = sent + batch.len() as u64;
-                Ok(Some((codec::encode_rows(batch), Some((rows, sent)))))
-            }
-            None => Ok(Some((codec::encode_end(sent), None))),
-        }
-    })
 }

@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::codec::{self, RpcRequest, RpcResponse, SnapshotHeader};
 use crate::multi_raft::RaftInner;
-use crate::network::outbound::encode_chunks;
 use crate::replica::Replica;
+use crate::snapshot::reader::read_chunks;
 use crate::snapshot::receiver::{ChunkStream, StagedSnapshot};
 use crate::startup::is_bootstrap_position;
 use crate::storage::log_store::LogStore;
@@ -231,7 +231,8 @@ impl Replica {
         // entry, which is committed.
         let vote = Vote { leader_id: last.leader_id, committed: true };
         let header = SnapshotHeader { group: self.id, vote, last, membership, row_offset: 0 };
-        let rows = encode_chunks(rows, self.config.chunk_bytes).boxed();
+        let chunks = read_chunks(rows, self.config.chunk_bytes, self.config.threading);
+        let rows = chunks.map(|chunk| Ok(chunk?.encoded)).boxed();
         self.network.send_snapshot(to, codec::encode_snapshot_header(&header), rows).await?;
         Ok(())
     }

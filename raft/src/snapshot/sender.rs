@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 
 use crate::codec::{self, SnapshotHeader};
 use crate::network::outbound::GroupNetwork;
+use crate::snapshot::reader::{SnapshotChunks, read_chunks};
 use crate::{Error, FatalError, NetworkError, NodeId, RowReader};
 
 /// Chunks per part, which bounds a transfer's memory: 8 MiB with chunks of 256 KiB.
@@ -34,23 +35,20 @@ struct SnapshotPart {
 
 impl SnapshotPart {
     /// Reads the next part, yielding to other tasks between chunks.
-    async fn read(
-        rows: &mut dyn RowReader,
-        row_offset: u64,
-        chunk_bytes: usize,
-    ) -> Result<Self, FatalError> {
+    async fn read(source: &mut SnapshotChunks, row_offset: u64) -> Result<Self, FatalError> {
         let mut chunks = Vec::new();
         let mut end_offset = row_offset;
         // The first part has only one chunk, so that little is read if the receiver refuses the
         // snapshot.
         let chunks_max = if row_offset == 0 { 1 } else { PART_CHUNKS };
-        while chunks.len() < chunks_max {
-            let Some(batch) = rows.next_chunk(chunk_bytes)? else {
-                chunks.push(codec::encode_end(end_offset));
+        while chunks.len() < chunks_max
+            && let Some(chunk) = source.next().await.transpose()?
+        {
+            end_offset = chunk.end_offset;
+            chunks.push(chunk.encoded);
+            if chunk.is_last {
                 return Ok(Self { chunks, end_offset, is_last: true });
-            };
-            end_offset += batch.len() as u64;
-            chunks.push(codec::encode_rows(batch));
+            }
             yield_now().await;
         }
         chunks.push(codec::encode_end_of_part(end_offset));
@@ -65,10 +63,11 @@ impl GroupNetwork {
         &self,
         to: NodeId,
         mut header: SnapshotHeader,
-        mut rows: Box<dyn RowReader>,
+        rows: Box<dyn RowReader>,
     ) -> Result<Bytes, Error> {
+        let mut chunks = read_chunks(rows, self.chunk_bytes, self.threading);
         loop {
-            let part = SnapshotPart::read(&mut *rows, header.row_offset, self.chunk_bytes).await?;
+            let part = SnapshotPart::read(&mut chunks, header.row_offset).await?;
             let response = self.send_part(to, &header, &part).await?;
             if part.is_last || codec::decode_vote(response.clone())? > header.vote {
                 return Ok(response);
