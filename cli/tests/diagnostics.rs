@@ -434,7 +434,7 @@ fn inspect_is_read_only_and_refuses_a_running_node() {
     assert!(rows["cluster_config"] == 1 && rows["applied"].as_u64() >= Some(1), "{report}");
     assert!(rows["unknown"].is_null(), "{report}");
     let table = stdout(&home.run(&["inspect", node]));
-    assert!(table.contains("tables: fjall") && table.contains("journal: "), "{table}");
+    assert!(table.contains("tables: lsm") && table.contains("journal: "), "{table}");
     assert_eq!(home.run(&["inspect", "/nowhere"]).status.code(), Some(3));
 }
 
@@ -442,13 +442,13 @@ fn inspect_is_read_only_and_refuses_a_running_node() {
 fn default_config_is_valid_and_show_reports_each_values_origin() {
     let home = TestHome::new();
     let default = stdout(&home.run(&["config", "default"]));
-    assert!(default.contains("#engine = \"fjall\""), "{default}");
+    assert!(default.contains("#engine = \"lsm\""), "{default}");
     let file = home.dir.path().join("node.toml");
     std::fs::write(&file, format!("{default}\n[extra]\n")).expect("written");
     let path = file.to_str().expect("a UTF-8 path");
     let refused = home.run(&["config", "show", "--config", path]);
     assert_eq!(refused.status.code(), Some(2), "an unknown key: {}", stderr(&refused));
-    std::fs::write(&file, default.replace("#engine = \"fjall\"", "engine = \"sled\""))
+    std::fs::write(&file, default.replace("#engine = \"lsm\"", "engine = \"sled\""))
         .expect("written");
     assert_eq!(home.run(&["config", "check", "--config", path]).status.code(), Some(0));
     let checked = home.run(&["config", "check", "--config", path, "--json"]);

@@ -16,16 +16,21 @@ use bytes::Bytes;
 use client::Config;
 use proto::keys::{self, Key};
 use serde_json::Value;
-use store::tables::{Batch, KeyRange, open_raw_tables};
+use store::tables::{Batch, KeyRange, Tables};
 
 /// The pause after triggering a comparison. A comparison takes about three seconds and the leader
 /// may change, so the test triggers it repeatedly.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 
+fn open_tables(path: &Path) -> std::sync::Arc<dyn Tables> {
+    let data = path.parent().expect("a data directory");
+    node::open_stopped_tables(data, None, path).expect("the tables are not in use")
+}
+
 /// Deletes one message's deduplication row, without which a retried send would be stored twice.
 /// Returns the row's key and slot.
 fn delete_dedup_row(tables: &Path) -> (Bytes, u16) {
-    let (_, tables) = open_raw_tables(tables).expect("the tables are not in use");
+    let tables = open_tables(tables);
     let all = keys::slot_range(0, chat::SLOTS);
     let mut rows = tables.view(KeyRange::new(all.start, all.end)).expect("readable");
     let lost = loop {
@@ -163,6 +168,6 @@ fn lost_row_is_detected_and_repaired_from_the_majority() {
     assert!(log.contains("the state of node 2 differs from that of nodes 1, 3"), "{log}");
     cluster.nodes[1].terminate();
     eventually("node 2 has stopped", || cluster.nodes[1].has_exited());
-    let (_, tables) = open_raw_tables(&tables).expect("the tables are not in use");
+    let tables = open_tables(&tables);
     assert!(tables.get(&key).expect("readable").is_some(), "the row is restored");
 }

@@ -50,6 +50,7 @@ pub use embedded::{
 pub use run::{Error, run, run_reloadable};
 pub use runtime::blocking::run_blocking_work_inline;
 pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};
+pub use runtime::disk::open_stopped_tables;
 pub use runtime::log_queue::LogQueue;
 pub use runtime::outgoing::{NoOutgoingHttp, OutgoingHttp};
 pub use runtime::reload::{ConfigReloader, ReloadError, ReloadReport, SetLogFilter};

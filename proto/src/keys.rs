@@ -23,6 +23,7 @@
 mod encoding;
 mod macros;
 mod ranges;
+pub mod storage;
 
 use bytes::Bytes;
 use chat::{
@@ -207,13 +208,6 @@ keys! {
     Audit, audit, decode_audit = RESERVED [0x07 (id: AuditId)];
     /// The feed events of one log entry, under the number of the last of them.
     Feed, feed, decode_feed = RESERVED [0x08 (group: GroupId) (number: u64)];
-}
-
-/// Returns whether `key` is that of a [`Key::Message`] or a [`Key::MessageRef`]. Every send adds these
-/// two rows, and only an erasure replaces them. The tables store them differently, so the answer for
-/// a key must never change.
-pub fn is_append_only(key: &[u8]) -> bool {
-    matches!(*key, [high, low, 0x20 | 0x30, ..] if u16::from_be_bytes([high, low]) != RESERVED)
 }
 
 /// Decodes a staging key into its group and the row's final key, without copying the latter.

@@ -26,8 +26,7 @@ const ROWS_PER_BATCH: u64 = 3 * MESSAGES_PER_BATCH + 1;
 /// `utime` and `stime` in /proc are in ticks of 10 ms.
 const MICROSECONDS_PER_TICK: u64 = 10_000;
 
-const ENGINE_VARIANTS: [&str; 5] =
-    ["fjall", "fjall encrypted", "sled", "memory", "memory encrypted"];
+const ENGINE_VARIANTS: [&str; 5] = ["lsm", "lsm encrypted", "sled", "memory", "memory encrypted"];
 
 fn main() {
     match std::env::var(CHILD_ENGINE_ENV) {

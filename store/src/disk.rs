@@ -1,5 +1,5 @@
-//! The [`Disk`] trait: the journal's whole interface to the operating system (files, a clock and
-//! threads).
+//! The [`Disk`] trait: the whole interface of the journal and of the default table engine to the
+//! operating system (files, a clock and threads).
 //!
 //! Writes are not durable until `sync_data` returns, and directory changes not until `sync_dir`
 //! returns. [`FsDisk`] implements the trait for one directory of a real file system, and
@@ -17,7 +17,7 @@ mod ownership;
 
 pub use fs::FsDisk;
 pub use lock::FileLock;
-pub use memory::{InjectedFault, MemoryDisk};
+pub use memory::{DiskTraffic, InjectedFault, MemoryDisk};
 pub use ownership::run_and_restore_ownership;
 
 /// How the journal's background work (writing batches and maintenance) is run.
@@ -55,7 +55,7 @@ pub trait DiskFile: Send + Sync + 'static {
 pub trait DiskLock: Send + Sync + 'static {}
 
 /// Handle to a thread started by [`Disk::spawn`].
-pub trait DiskThread: Send + 'static {
+pub trait DiskThread: Send + Sync + 'static {
     /// Waits for the thread to finish.
     fn join(self: Box<Self>);
 }
@@ -71,9 +71,8 @@ pub struct DiskSpace {
 
 /// The reserve is normally the disk size divided by this.
 const RESERVE_DIVISOR: u64 = 20;
-/// Lower bound of the reserve. Compaction temporarily stores its input twice, and running out of
-/// space during one stops the node, again after every restart. The largest compaction merges four
-/// runs of up to 38 MiB each with the 64 MiB of the first level.
+/// Lower bound of the reserve. Half of it must hold the write buffer of the tables, and the files that
+/// a compaction writes before it removes their inputs.
 const RESERVE_BYTES_MIN: u64 = 512 << 20;
 /// Caps the reserve at half of the disk: the other half cannot hold more than a compaction can
 /// rewrite into it.

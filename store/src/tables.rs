@@ -10,11 +10,12 @@
 
 mod before_images;
 mod buffered;
-mod fjall;
+mod layout;
+mod lsm;
 mod marker;
 mod memory;
+mod migration;
 mod open;
-mod packed;
 mod sled;
 mod suspect;
 
@@ -23,10 +24,11 @@ use std::str::FromStr;
 
 use bytes::{Bytes, BytesMut};
 
+pub use self::layout::{Overwrite, Partition, RowLayout, RowSummary};
+pub use self::lsm::{Change, Changes, Checkpoint, CheckpointId, PendingCheckpoint};
 pub use self::memory::MemoryTables;
-pub use self::open::{
-    TablesOptions, check_format, is_open_elsewhere, open_raw_tables, open_tables,
-};
+pub use self::migration::ConvertRows;
+pub use self::open::{TablesOptions, check_format, is_open_elsewhere, open_tables, stored_engine};
 pub use self::suspect::{are_suspect, verify_suspect_tables};
 use crate::StoreError;
 
@@ -41,9 +43,6 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A row: key and value.
 pub type Row = (Bytes, Bytes);
 
-/// Selects rows by their keys.
-pub type KeyFilter = fn(&[u8]) -> bool;
-
 /// Keys from `start` (inclusive) to `end` (exclusive), in byte order. Empty when `start >= end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
@@ -57,6 +56,20 @@ impl KeyRange {
     /// Creates the range `start <= key < end`.
     pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self { start: start.into(), end: end.into() }
+    }
+
+    /// Returns the range of all keys.
+    pub fn all() -> Self {
+        Self::with_prefix(&[])
+    }
+
+    /// Returns the range of the keys that start with `prefix`.
+    pub fn with_prefix(prefix: &[u8]) -> Self {
+        let end = match prefix.iter().rposition(|byte| *byte < 0xff) {
+            Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+            None => vec![0xff; KEY_BYTES_MAX + 1],
+        };
+        Self::new(Bytes::copy_from_slice(prefix), end)
     }
 
     /// Returns whether `key` is in the range.
@@ -168,26 +181,6 @@ pub trait Tables: Send + Sync + 'static {
     /// [`VALUE_BYTES_MAX`]. Callers must validate external input first.
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
 
-    /// Like [`Tables::write`], but stores `encrypt(key, value)` in place of each value.
-    ///
-    /// An engine that copies its rows can override this to encrypt one value at a time, so that
-    /// each buffer is freed, and reused while still in the CPU cache, before the next is allocated.
-    ///
-    /// # Errors
-    /// As [`Tables::write`].
-    fn write_encrypted(
-        &self,
-        batch: Batch,
-        encrypt: &dyn Fn(&[u8], &Bytes) -> Bytes,
-    ) -> Result<(), StoreError> {
-        let mut encrypted = Batch::with_capacity(batch.len());
-        for RowChange { key, value } in batch.into_changes() {
-            let value = value.map(|value| encrypt(&key, &value));
-            encrypted.changes.push(RowChange { key, value });
-        }
-        self.write(encrypted)
-    }
-
     /// Makes durable every batch whose write returned before this call.
     ///
     /// # Errors
@@ -202,12 +195,20 @@ pub trait Tables: Send + Sync + 'static {
     /// As [`Tables::get`].
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError>;
 
+    /// Returns a snapshot of `ranges` that also knows their summaries and what has changed, or
+    /// `None` if the engine keeps neither. The ranges must be ascending, disjoint, and consist of
+    /// whole [partitions](Partition). It does not block, but starts a flush.
+    fn checkpoint(&self, _ranges: &[KeyRange]) -> Option<PendingCheckpoint> {
+        None
+    }
+
     /// Returns whether so much data is buffered that the next write may block on the disk.
     fn would_block(&self) -> bool {
         false
     }
 
-    /// Records that earlier writes replaced or removed `bytes` of content that must leave the disk.
+    /// Records that earlier writes replaced or removed `bytes` of content. It is only a hint for
+    /// when to compact: the engine finds erased content by itself.
     fn note_erased(&self, _bytes: u64) {}
 
     /// Returns what [`Tables::compact`] would gain and cost.
@@ -215,9 +216,9 @@ pub trait Tables: Send + Sync + 'static {
         GarbageStats::default()
     }
 
-    /// Removes from the engine's files every value that was replaced or deleted before the call,
-    /// and returns the space to the file system. Blocks while it rewrites all rows and while older
-    /// views are open; reads and writes continue. Does nothing on sled, which cannot do it.
+    /// Rewrites the files that hold content that was [erased](RowLayout::erases) before the call,
+    /// and those that are mostly garbage, one at a time. Blocks for that, and while older views read
+    /// the old files; reads and writes continue. Does nothing on sled, which cannot do it.
     ///
     /// # Errors
     /// When the disk fails or is full, or an older view stays open for an hour.
@@ -231,7 +232,7 @@ pub trait Tables: Send + Sync + 'static {
 pub struct GarbageStats {
     /// Sum of [`Tables::note_erased`] since the tables were opened. Compaction does not reset it.
     pub erased_bytes: u64,
-    /// Size of the files that a compaction rewrites.
+    /// Size of the engine's files.
     pub file_bytes: u64,
 }
 
@@ -270,6 +271,10 @@ impl<T: Tables + ?Sized> Tables for std::sync::Arc<T> {
         (**self).view(range)
     }
 
+    fn checkpoint(&self, ranges: &[KeyRange]) -> Option<PendingCheckpoint> {
+        (**self).checkpoint(ranges)
+    }
+
     fn would_block(&self) -> bool {
         (**self).would_block()
     }
@@ -292,7 +297,7 @@ impl<T: Tables + ?Sized> Tables for std::sync::Arc<T> {
 pub enum Engine {
     /// Log-structured merge tree: the default.
     #[default]
-    Fjall,
+    Lsm,
     /// Not recommended: uses more CPU per row, and a power loss may destroy the node's copy of the
     /// data.
     Sled,
@@ -302,12 +307,12 @@ pub enum Engine {
 
 impl Engine {
     /// All engines, for test suites that run against each.
-    pub const ALL: [Self; 3] = [Self::Fjall, Self::Sled, Self::Memory];
+    pub const ALL: [Self; 3] = [Self::Lsm, Self::Sled, Self::Memory];
 
     /// Returns the name used in the configuration and in the marker file.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Fjall => "fjall",
+            Self::Lsm => "lsm",
             Self::Sled => "sled",
             Self::Memory => "memory",
         }
@@ -333,7 +338,7 @@ impl FromStr for Engine {
 
 /// The error for an unrecognized engine name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown storage engine {0:?}; expected fjall, sled or memory")]
+#[error("unknown storage engine {0:?}; expected lsm, sled or memory")]
 pub struct UnknownEngine(pub String);
 
 /// Asserts the size limits of [`Tables::write`]. Every engine calls it before writing.

@@ -273,8 +273,8 @@ macro_rules! suite {
 }
 
 suite! {
-    fjall: Fjall, false;
-    fjall_encrypted: Fjall, true;
+    lsm: Lsm, false;
+    lsm_encrypted: Lsm, true;
     sled: Sled, false;
     sled_encrypted: Sled, true;
     memory: Memory, false;

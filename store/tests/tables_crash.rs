@@ -290,13 +290,13 @@ fn cut_power_repeatedly(variant: EngineVariant, real_flush: bool) -> Option<Vec<
     Some(violations)
 }
 
-const FJALL: EngineVariant = EngineVariant { engine: Engine::Fjall, encrypted: false };
-const FJALL_ENCRYPTED: EngineVariant = EngineVariant { engine: Engine::Fjall, encrypted: true };
+const LSM: EngineVariant = EngineVariant { engine: Engine::Lsm, encrypted: false };
+const LSM_ENCRYPTED: EngineVariant = EngineVariant { engine: Engine::Lsm, encrypted: true };
 const SLED: EngineVariant = EngineVariant { engine: Engine::Sled, encrypted: false };
 
 #[test]
-fn fjall_keeps_a_prefix_of_batches_when_killed() {
-    let batches = kill_repeatedly(FJALL, true).expect("nothing flushed is lost");
+fn lsm_keeps_a_prefix_of_batches_when_killed() {
+    let batches = kill_repeatedly(LSM, true).expect("nothing flushed is lost");
     assert!(batches > KILLS, "the children wrote {batches} batches");
 }
 
@@ -307,8 +307,8 @@ fn sled_keeps_a_prefix_of_batches_when_killed() {
 }
 
 #[test]
-fn fjall_keeps_flushed_batches_when_power_fails() {
-    let Some(violations) = cut_power_repeatedly(FJALL_ENCRYPTED, true) else { return };
+fn lsm_keeps_flushed_batches_when_power_fails() {
+    let Some(violations) = cut_power_repeatedly(LSM_ENCRYPTED, true) else { return };
     assert!(violations.is_empty(), "{violations:?}");
 }
 
@@ -331,12 +331,12 @@ fn sled_never_shows_an_invalid_state_when_power_fails() {
 /// Validates the suite itself: it must detect a flush that does nothing.
 #[test]
 fn no_op_flush_is_detected_when_killed() {
-    let violation = kill_repeatedly(FJALL, false).expect_err("the no-op flush is detected");
+    let violation = kill_repeatedly(LSM, false).expect_err("the no-op flush is detected");
     assert!(matches!(violation, Violation::RolledBack { .. }), "{violation:?}");
 }
 
 #[test]
 fn no_op_flush_is_detected_when_power_fails() {
-    let Some(violations) = cut_power_repeatedly(FJALL, false) else { return };
+    let Some(violations) = cut_power_repeatedly(LSM, false) else { return };
     assert!(!violations.is_empty(), "the no-op flush was not detected");
 }

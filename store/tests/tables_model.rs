@@ -166,8 +166,8 @@ fn engine_behaves_like_a_sorted_map(variant: EngineVariant, cases: u32) {
 }
 
 #[test]
-fn fjall_behaves_like_a_sorted_map() {
-    engine_behaves_like_a_sorted_map(EngineVariant { engine: Engine::Fjall, encrypted: false }, 40);
+fn lsm_behaves_like_a_sorted_map() {
+    engine_behaves_like_a_sorted_map(EngineVariant { engine: Engine::Lsm, encrypted: false }, 40);
 }
 
 #[test]

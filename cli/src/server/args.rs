@@ -120,6 +120,9 @@ pub(crate) struct InspectArgs {
     /// Skip the state tables, which have to be copied before they can be read
     #[arg(long)]
     pub(crate) no_tables: bool,
+    /// Read the node key, which decrypts the tables, from this file instead of DIR/node.key
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
     /// Copy the tables into this directory; by default, the system's temporary directory
     #[arg(long, value_name = "DIR")]
     pub(crate) scratch: Option<PathBuf>,

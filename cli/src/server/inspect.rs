@@ -56,7 +56,13 @@ fn count_rows(args: &InspectArgs) -> Result<Option<rows::RowCounts>, Failure> {
     }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let copy = ScratchCopy::create(&dir, &scratch)?;
-    let (engine, tables) = tables::open_raw_tables(&copy.0).map_err(store_failure)?;
+    let engine = tables::stored_engine(&dir).map_err(store_failure)?;
+    let tables = node::open_stopped_tables(&args.data, args.key_file.as_deref(), &copy.0).map_err(
+        |error| {
+            let advice = "name the node key with --key-file, or skip the tables with --no-tables";
+            Failure::new(exit_for_store_error(&error), format!("{error}; {advice}"))
+        },
+    )?;
     Ok(Some(rows::count(engine.name(), &*tables).map_err(store_failure)?))
 }
 

@@ -5,8 +5,8 @@
 //! that was erased before the round began. Each node runs its own rounds and needs no quorum.
 //!
 //! A round starts at least every half of `storage.erase_within_seconds`, which leaves the other
-//! half for the work, and earlier when much of the tables is garbage. When nothing was erased
-//! it covers only the journal, which also holds refused and repeated sends.
+//! half for the work, and earlier when much of the tables is garbage. Of the tables and the
+//! index it rewrites only the files with erased content.
 //! See decision 0052, and `docs/operations/erasure.md` for what it does not cover.
 
 use std::path::PathBuf;
@@ -38,12 +38,12 @@ const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
 const GARBAGE_BYTES_MIN: u64 = 16 << 20;
 /// A round starts early when it rewrites at most this many bytes for each byte that it frees.
 const REWRITE_RATIO_MAX: u64 = 4;
-/// Free space that a round needs besides a copy of the live rows: new journal segments and the
-/// rows that are written meanwhile.
-const HEADROOM_BYTES: u64 = 128 << 20;
-/// The same for tables that are nearly empty.
-const HEADROOM_BYTES_MIN: u64 = 16 << 20;
-/// The pause after a round that lacked space. Replicas that move away lower what it needs.
+/// Free space that a round needs for new journal segments.
+const JOURNAL_HEADROOM_BYTES: u64 = 128 << 20;
+/// Free space that it needs for one file of the tables. It is little, because a full node that has
+/// given its replicas away must be able to get the space back.
+const TABLES_HEADROOM_BYTES: u64 = 16 << 20;
+/// The pause after a round that lacked space.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(20);
 /// Log entries stay at least this long for followers that lag, unless the deadline is too short.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(60);
@@ -123,23 +123,18 @@ impl Compactor {
     pub async fn run(self) {
         let CompactionSchedule { deadline, interval, .. } = self.schedule;
         let mut due = Instant::now() + interval.saturating_sub(self.since_last_round().await);
-        // The erased bytes that the last round covered. Unknown after a start: the previous
-        // process may have left garbage.
-        let mut compacted: Option<u64> = None;
+        // The erased bytes that the last round covered.
+        let mut compacted = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
             let started = Instant::now();
             let started_at = self.clock.now();
             let GarbageStats { erased_bytes, file_bytes } = self.tables.garbage_stats();
-            let garbage_bytes = erased_bytes - compacted.unwrap_or(0);
+            let garbage_bytes = erased_bytes - compacted;
             if started < due && !is_worth_compacting(garbage_bytes, file_bytes) {
                 continue;
             }
-            let result = match compacted == Some(erased_bytes) {
-                true => self.compact_journal().await,
-                false => self.run_round(file_bytes.saturating_sub(garbage_bytes)).await,
-            };
-            if let Err(error) = result {
+            if let Err(error) = self.run_round().await {
                 tracing::warn!(%error, "deleted messages remain on disk; compaction will retry");
                 let lacks_space = matches!(error, CompactionError::NoSpace { .. });
                 sleep((interval / 4).min(if lacks_space { NO_SPACE_RETRY } else { RETRY_MAX }))
@@ -154,17 +149,15 @@ impl Compactor {
                     "compaction took over half of storage.erase_within_seconds; raise it"
                 );
             }
-            compacted = Some(erased_bytes);
+            compacted = erased_bytes;
             due = started + interval;
             self.record_round(started_at).await;
         }
     }
 
-    /// One round. `live_bytes` estimates the size of the compacted tables.
-    async fn run_round(&self, live_bytes: u64) -> Result<(), CompactionError> {
+    async fn run_round(&self) -> Result<(), CompactionError> {
         let tables = async {
-            // A full node that has given its replicas away must be able to get the space back.
-            self.require_space(live_bytes + (live_bytes + HEADROOM_BYTES_MIN).min(HEADROOM_BYTES))?;
+            self.require_space(TABLES_HEADROOM_BYTES)?;
             let tables = Arc::clone(&self.tables);
             blocking(move || tables.compact()).await.map_err(CompactionError::Tables)
         };
@@ -192,7 +185,7 @@ impl Compactor {
     }
 
     async fn compact_journal(&self) -> Result<(), CompactionError> {
-        self.require_space(HEADROOM_BYTES)?;
+        self.require_space(JOURNAL_HEADROOM_BYTES)?;
         let retired = timeout(self.time_limit(), self.retire_segments()).await;
         retired.or(Err(CompactionError::JournalTimeout))
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: replicas with the same applied index have the same state. To check it, a group's
 //! leader picks a log index slightly in the future, or the last one if the group is idle. Each
-//! replica takes a lazy view of its state at exactly that index and hashes the rows. The leader
+//! replica takes a lazy view of its state at exactly that index and computes a digest. The leader
 //! polls for the digests, compares them, and reports any divergence to all replicas.
 //!
 //! The protocol does not go through the Raft log, so a replica may be unable to answer: it does not
@@ -40,14 +40,13 @@ pub(crate) use divergence::StateDigest;
 pub use replica::DigestService;
 
 /// The version of the digest algorithm. Digests of different versions are not comparable.
-pub(crate) const DIGEST_VERSION: u32 = 1;
+pub(crate) const DIGEST_VERSION: u32 = 2;
 
 /// A busy group is compared after this many entries.
 const ENTRIES_THRESHOLD: u64 = 10_000;
-/// Minimum time between comparisons of a group, because each one reads all of its rows.
+/// Minimum time between comparisons of a group, because each one flushes the tables.
 const INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
-/// Even an idle group is compared this often, because a disk can corrupt rows that are never
-/// written.
+/// Even an idle group is compared this often, because a replica may have been replaced or damaged.
 const INTERVAL_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 /// How often to check whether a comparison is due, and to poll the replicas during one.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,8 +54,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica that has not hashed its rows within this time is left out.
 const HASH_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
-/// Rate at which rows are read for hashing while there is time. A busy group is compared so often
-/// that reading at full speed would never stop.
+/// Rate at which rows are read for hashing while there is time, on an engine without summaries. A
+/// busy group is compared so often that reading at full speed would never stop.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Minimum time between automatic repairs of one replica. Recurring divergence needs an operator to

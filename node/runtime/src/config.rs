@@ -259,7 +259,7 @@ pub struct TlsConfig {
 #[derive(Debug, Clone, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageConfig {
-    /// The storage engine for applied state: `fjall` (recommended), `sled`, or `memory` (not
+    /// The storage engine for applied state: `lsm` (recommended), `sled`, or `memory` (not
     /// persistent; for simulations only).
     pub engine: StorageEngine,
     /// Time within which deleted and expired messages are removed from this node's journal, tables
@@ -294,8 +294,9 @@ pub struct StorageConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageEngine {
-    /// An LSM-tree engine. The default.
-    Fjall,
+    /// An LSM tree. The default, which version 0.1 called `fjall`.
+    #[serde(alias = "fjall")]
+    Lsm,
     /// A slower alternative, for which Synod issues the fsyncs itself.
     Sled,
     /// Keeps state in memory only. For simulations.
@@ -305,7 +306,7 @@ pub enum StorageEngine {
 impl Default for StorageConfig {
     fn default() -> Self {
         Self {
-            engine: StorageEngine::Fjall,
+            engine: StorageEngine::Lsm,
             erase_within_seconds: 24 * 60 * 60,
             segment_bytes: 16 << 20,
             snapshot_entries: 200_000,

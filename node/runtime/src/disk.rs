@@ -10,6 +10,8 @@
 //!   (see the `rejoin` module of `identity`). Under the old id it could break the promises of its
 //!   earlier votes. The same applies if peers report that its disk was rolled back.
 
+mod rows;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,7 @@ use store::tables::{
 use store::{BlobStore, FsBlobDirs, FsDisk, Journal, JournalConfig, StoreError};
 use tokio::time::Instant;
 
+pub use self::rows::ROW_LAYOUT;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config;
 use crate::corruption::CorruptionReports;
@@ -215,12 +218,40 @@ fn open_node_tables(
     data_dir: &DataDir<'_>,
     cipher: &Arc<DataCipher>,
 ) -> Result<Arc<dyn Tables>, StoreError> {
-    let options = TablesOptions::for_node(data_dir.node);
     let cache_bytes = data_dir.storage.block_cache_size(super::memory::limit_bytes());
-    let cipher = Some(cipher.clone());
-    let is_packed = proto::keys::is_append_only;
-    let options = TablesOptions { cache_bytes, cipher, is_packed, ..options };
+    let options =
+        TablesOptions { cache_bytes, ..tables_options(data_dir.node, Arc::clone(cipher)) };
     open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
+}
+
+fn tables_options(node: u64, cipher: Arc<DataCipher>) -> TablesOptions {
+    TablesOptions {
+        cipher: Some(cipher),
+        layout: ROW_LAYOUT,
+        convert_rows: rows::convert_rows_of_0_1,
+        ..TablesOptions::for_node(node)
+    }
+}
+
+/// Opens `tables`, which are those of the stopped node in `data` or a copy of them, without the
+/// node's configuration. `key_file` has the node key, if that is not in `data`. Opening may change
+/// the files in `tables`.
+///
+/// # Errors
+/// If a key is missing or wrong, or the tables are missing, in use or corrupt.
+pub fn open_stopped_tables(
+    data: &Path,
+    key_file: Option<&Path>,
+    tables: &Path,
+) -> Result<Arc<dyn Tables>, StoreError> {
+    let engine = store::tables::stored_engine(tables)?;
+    let default_key_file = node_key::path(data, &config::StorageConfig::default());
+    let node_key = NodeKey::load(key_file.unwrap_or(&default_key_file))?;
+    let data_keys = data.join(node_key::DATA_KEYS);
+    // The cipher would create missing keys.
+    data_keys.metadata().map_err(|error| StoreError::io_during("read", &data_keys, &error))?;
+    let cipher = DataCipher::open(&data_keys, node_key, Box::new(SystemEntropy))?;
+    open_tables(engine, tables, &tables_options(0, Arc::new(cipher)))
 }
 
 /// Opens the tables, and first reads every row if they are suspect and peers could replace them.
@@ -405,7 +436,7 @@ fn open_cipher(data_dir: &DataDir<'_>) -> Result<Arc<DataCipher>, StoreError> {
 
 fn store_engine(engine: config::StorageEngine) -> Engine {
     match engine {
-        config::StorageEngine::Fjall => Engine::Fjall,
+        config::StorageEngine::Lsm => Engine::Lsm,
         config::StorageEngine::Sled => Engine::Sled,
         config::StorageEngine::Memory => Engine::Memory,
     }
@@ -520,30 +551,21 @@ mod tests {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         let (dirs, files): (Vec<_>, Vec<_>) =
             entries.map(|entry| entry.path()).partition(|path| path.is_dir());
-        let is_table_file = |file: &PathBuf| {
-            let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-            bytes > 1 << 18 && file.extension().is_none()
-        };
+        let is_table_file = |file: &PathBuf| file.extension().is_some_and(|it| it == "sst");
         let nested = dirs.iter().flat_map(|dir| table_files(dir));
         files.into_iter().filter(is_table_file).chain(nested).collect()
     }
 
-    /// Writes enough rows to flush a table file, but too few to trigger a compaction.
-    async fn fill(data_dir: &DataDir<'_>) {
-        let cipher = Some(open_cipher(data_dir).expect("the keys load"));
-        let options =
-            TablesOptions { write_buffer_bytes: 1 << 20, cipher, ..TablesOptions::default() };
-        let dir = data_dir.path.join(TABLES_DIR);
-        let tables = open_tables(Engine::Fjall, &dir, &options).expect("the tables are intact");
-        for number in 0..160_u16 {
-            let mut batch = Batch::new();
+    /// Writes one table file.
+    fn fill(data_dir: &DataDir<'_>) {
+        let cipher = open_cipher(data_dir).expect("the keys load");
+        let tables = open_node_tables(data_dir, &cipher).expect("the tables are intact");
+        let mut batch = Batch::new();
+        for number in 0..60_u16 {
             batch.put([&b"row"[..], &number.to_be_bytes()].concat(), vec![1_u8; 16 << 10]);
-            tables.write(batch).expect("the disk has space");
         }
+        tables.write(batch).expect("the disk has space");
         tables.flush().expect("the disk has space");
-        while table_files(&dir).is_empty() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
     }
 
     #[tokio::test]
@@ -553,8 +575,7 @@ mod tests {
         std::fs::create_dir_all(config.data.join("identity")).expect("the directory is created");
         let tables = config.data.join(TABLES_DIR);
         let data_dir = data_dir_of(&config);
-        let filled = tokio::time::timeout(Duration::from_secs(60), fill(&data_dir));
-        filled.await.expect("a table file is flushed");
+        fill(&data_dir);
         for file in table_files(&tables) {
             let mut bytes = std::fs::read(&file).expect("readable");
             let middle = bytes.len() / 2;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use store::tables::PendingCheckpoint;
 
 use crate::FatalError;
 
@@ -167,4 +168,10 @@ pub trait RowReader: Send + 'static {
     /// # Errors
     /// Only if the tables cannot be read.
     fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<(Bytes, Bytes)>>, FatalError>;
+
+    /// Hands over all rows as a checkpoint of the tables, if the view is one and has not been read.
+    /// This reader is empty afterwards.
+    fn take_checkpoint(&mut self) -> Option<PendingCheckpoint> {
+        None
+    }
 }

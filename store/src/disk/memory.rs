@@ -29,6 +29,15 @@ pub enum InjectedFault {
     Read,
 }
 
+/// The bytes that were moved to and from the files of a [`MemoryDisk`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskTraffic {
+    /// The bytes of all reads.
+    pub read_bytes: u64,
+    /// The bytes of all writes.
+    pub written_bytes: u64,
+}
+
 #[derive(Clone)]
 enum DirChange {
     Create(String, u64),
@@ -47,6 +56,7 @@ struct DiskState {
     faults: Vec<InjectedFault>,
     operations_left: Option<u64>,
     operations: u64,
+    traffic: DiskTraffic,
     capacity: u64,
     execution_mode: ExecutionMode,
 }
@@ -83,6 +93,7 @@ impl MemoryDisk {
             locked: BTreeSet::new(),
             faults: Vec::new(),
             operations_left: None,
+            traffic: DiskTraffic::default(),
             operations: 0,
             capacity: u64::MAX,
             execution_mode,
@@ -137,6 +148,11 @@ impl MemoryDisk {
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
+    }
+
+    /// Returns the traffic since the last call.
+    pub fn take_traffic(&self) -> DiskTraffic {
+        std::mem::take(&mut self.state.lock().traffic)
     }
 
     /// Makes the next operation of the given kind fail.
@@ -331,6 +347,7 @@ impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.with_state(|state, inode| {
             state.take_fault(InjectedFault::Read)?;
+            state.traffic.read_bytes += buffer.len() as u64;
             inode_mut(state, inode)?.read(buffer, offset)
         })
     }
@@ -348,6 +365,7 @@ impl DiskFile for MemoryFile {
                 return Err(error);
             }
             inode_mut(state, inode)?.write(bytes, offset);
+            state.traffic.written_bytes += bytes.len() as u64;
             Ok(())
         })
     }

@@ -8,22 +8,27 @@
 //! replayed from the Raft log.
 //!
 //! A background thread drains the buffer and flushes the engine, so writers block only if it falls
-//! behind.
+//! behind. A checkpoint *seals* the rows so far: they reach the engine as a batch of their own, so
+//! that it passes through exactly that state.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc::Sender;
 use std::thread::JoinHandle;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::{Batch, Direction, GarbageStats, KeyRange, Row, RowView, Tables, assert_bounds};
+use super::{
+    Batch, Checkpoint, Direction, GarbageStats, KeyRange, PendingCheckpoint, Row, RowView, Tables,
+    assert_bounds,
+};
 use crate::StoreError;
 use crate::stats::{DRAIN_SECONDS, FLUSH_SECONDS, timed};
 
@@ -92,6 +97,7 @@ pub(super) struct BufferedTables<T: Tables> {
     shared: Arc<BufferShared<T>>,
     drainer: Option<JoinHandle<()>>,
     erased_bytes: AtomicU64,
+    has_checkpoints: bool,
 }
 
 struct BufferShared<T> {
@@ -106,19 +112,31 @@ struct BufferShared<T> {
     signalled: Condvar,
 }
 
-/// The buffered rows. Readers check `active`, then `draining`, then the engine; the first match is
+/// The buffered rows. Readers check `active`, then `sealed`, then the engine; the first match is
 /// the newest value.
 #[derive(Default)]
 struct WriteBuffer {
     active: BufferLayer,
     arena: Arena,
+    /// The memory of the rows that no drain has taken yet.
     bytes: usize,
-    /// Rows being written to the engine. They stay here until they are visible there.
-    draining: Arc<BufferLayer>,
+    /// Rows on their way to the engine, oldest first. They stay here until they are visible there.
+    sealed: VecDeque<SealedLayer>,
     /// Number of drains started.
     drain_count: u64,
     /// Set when a write or fsync of the engine fails. All later writes are rejected.
     poisoned: Option<String>,
+}
+
+struct SealedLayer {
+    rows: Arc<BufferLayer>,
+    /// The checkpoint to take right after these rows.
+    request: Option<CheckpointRequest>,
+}
+
+struct CheckpointRequest {
+    ranges: Vec<KeyRange>,
+    reply: Sender<Checkpoint>,
 }
 
 /// Bump allocator for buffered keys and values. Copying into it lets writers free their buffers
@@ -156,6 +174,7 @@ impl<T: Tables> BufferedTables<T> {
         reason = "only real engines are buffered, and they need a drain thread"
     )]
     pub(super) fn new(inner: T, drain_bytes: usize) -> Result<Self, StoreError> {
+        let has_checkpoints = inner.checkpoint(&[]).is_some();
         let shared = Arc::new(BufferShared {
             inner,
             drain_bytes,
@@ -169,7 +188,12 @@ impl<T: Tables> BufferedTables<T> {
             .name("tables-drain".to_owned())
             .spawn(move || thread_shared.drain_until_stopped())
             .map_err(|error| StoreError::io("the tables' drain thread", error))?;
-        Ok(Self { shared, drainer: Some(drainer), erased_bytes: AtomicU64::new(0) })
+        Ok(Self {
+            shared,
+            drainer: Some(drainer),
+            erased_bytes: AtomicU64::new(0),
+            has_checkpoints,
+        })
     }
 }
 
@@ -198,9 +222,13 @@ impl<T: Tables> BufferShared<T> {
             signal.drain = false;
             drop(signal);
             // Writers may have signalled just before the previous drain emptied the buffer.
-            if self.buffer.read().bytes < self.drain_bytes {
+            let buffer = self.buffer.read();
+            if buffer.bytes < self.drain_bytes
+                && buffer.sealed.iter().all(|it| it.request.is_none())
+            {
                 continue;
             }
+            drop(buffer);
             if let Err(error) = self.drain().and_then(|()| self.sync()) {
                 // Writers get the error on their next write; see `WriteBuffer::poisoned`.
                 tracing::error!(%error, "cannot write buffered rows to the table engine");
@@ -208,36 +236,51 @@ impl<T: Tables> BufferShared<T> {
         }
     }
 
-    /// Writes all buffered rows to the engine as one batch.
+    fn request_drain(&self) {
+        let mut signal = self.signal.lock();
+        if !signal.drain {
+            signal.drain = true;
+            self.signalled.notify_one();
+        }
+    }
+
+    /// Writes all buffered rows to the engine, one batch for each layer.
     fn drain(&self) -> Result<(), StoreError> {
         let _drain_guard = self.drain_lock.lock();
-        let draining = {
+        let layers: Vec<Arc<BufferLayer>> = {
             let mut buffer = self.buffer.write();
             buffer.check_not_poisoned()?;
-            assert!(buffer.draining.is_empty(), "the previous drain has finished");
+            buffer.seal(None);
             buffer.bytes = 0;
             buffer.drain_count += 1;
-            buffer.draining = Arc::new(std::mem::take(&mut buffer.active));
-            Arc::clone(&buffer.draining)
+            buffer.sealed.iter().map(|layer| Arc::clone(&layer.rows)).collect()
         };
-        if draining.is_empty() {
+        for rows in layers {
+            self.write_layer(&rows).inspect_err(|error| self.buffer.write().poison(error))?;
+            // `rows` outlives this lock, so readers do not wait while they are freed.
+            let request = self.buffer.write().sealed.pop_front().and_then(|layer| layer.request);
+            if let Some(CheckpointRequest { ranges, reply }) = request
+                && let Some(pending) = self.inner.checkpoint(&ranges)
+            {
+                // The caller may have lost interest.
+                let _ = reply.send(pending.wait()?);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_layer(&self, rows: &BufferLayer) -> Result<(), StoreError> {
+        if rows.is_empty() {
             return Ok(());
         }
-        let mut batch = Batch::with_capacity(draining.len());
-        for (PrefixedKey { key, .. }, value) in draining.iter() {
+        let mut batch = Batch::with_capacity(rows.len());
+        for (PrefixedKey { key, .. }, value) in rows {
             match value {
                 Some(value) => batch.put(key.clone(), value.clone()),
                 None => batch.delete(key.clone()),
             }
         }
-        let written = timed(&DRAIN_SECONDS, || self.inner.write(batch));
-        // `draining` outlives this lock, so readers do not wait while its rows are freed.
-        let mut buffer = self.buffer.write();
-        match &written {
-            Ok(()) => buffer.draining = Arc::default(),
-            Err(error) => buffer.poisoned = Some(error.to_string()),
-        }
-        written
+        timed(&DRAIN_SECONDS, || self.inner.write(batch))
     }
 
     /// Scans the engine and overlays `changes` on the result.
@@ -270,11 +313,7 @@ impl<T: Tables> BufferShared<T> {
     fn sync(&self) -> Result<(), StoreError> {
         let _drain_guard = self.drain_lock.lock();
         self.buffer.read().check_not_poisoned()?;
-        let synced = self.inner.flush();
-        if let Err(error) = &synced {
-            self.buffer.write().poisoned = Some(error.to_string());
-        }
-        synced
+        self.inner.flush().inspect_err(|error| self.buffer.write().poison(error))
     }
 }
 
@@ -286,8 +325,25 @@ impl WriteBuffer {
         }
     }
 
+    /// Fails all later writes, and the checkpoints that are waiting.
+    fn poison(&mut self, error: &StoreError) {
+        self.poisoned = Some(error.to_string());
+        self.sealed.iter_mut().for_each(|layer| layer.request = None);
+    }
+
+    fn seal(&mut self, request: Option<CheckpointRequest>) {
+        let rows = Arc::new(std::mem::take(&mut self.active));
+        self.sealed.push_back(SealedLayer { rows, request });
+    }
+
+    /// Returns the layers, newest first.
+    fn layers(&self) -> impl Iterator<Item = &BufferLayer> {
+        std::iter::once(&self.active).chain(self.sealed.iter().rev().map(|layer| &*layer.rows))
+    }
+
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.active.get(key).or_else(|| self.draining.get(key))
+        let key = PrefixedKey::new(Bytes::copy_from_slice(key));
+        self.layers().find_map(|layer| layer.get(&key))
     }
 
     fn insert_batch(&mut self, batch: Batch) {
@@ -312,7 +368,7 @@ impl WriteBuffer {
         let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
         let mut changes = ChangeMap::new();
         let mut deletes = 0;
-        for layer in [&self.active, &*self.draining] {
+        for layer in self.layers() {
             let mut part = layer.range::<[u8], _>(bounds);
             // Each delete in the newer layer can hide one row of the older.
             let mut rows_left = rows_max.saturating_add(deletes);
@@ -412,11 +468,7 @@ impl<T: Tables> Tables for BufferedTables<T> {
             return self.shared.drain();
         }
         if bytes >= self.shared.drain_bytes {
-            let mut signal = self.shared.signal.lock();
-            if !signal.drain {
-                signal.drain = true;
-                self.shared.signalled.notify_one();
-            }
+            self.shared.request_drain();
         }
         Ok(())
     }
@@ -439,6 +491,20 @@ impl<T: Tables> Tables for BufferedTables<T> {
         drop(buffer);
         let changes = changes.into_iter().peekable();
         Ok(Box::new(BufferedView { changes, engine, engine_row: None, is_engine_done: false }))
+    }
+
+    fn checkpoint(&self, ranges: &[KeyRange]) -> Option<PendingCheckpoint> {
+        if !self.has_checkpoints {
+            return None;
+        }
+        let (reply, pending) = PendingCheckpoint::channel();
+        let mut buffer = self.shared.buffer.write();
+        if buffer.poisoned.is_none() {
+            buffer.seal(Some(CheckpointRequest { ranges: ranges.to_vec(), reply }));
+        }
+        drop(buffer);
+        self.shared.request_drain();
+        Some(pending)
     }
 
     fn would_block(&self) -> bool {
@@ -528,9 +594,7 @@ mod tests {
             layers.iter().for_each(|layer| model.write(batch_of(layer)).expect("written"));
             tables.shared.inner.write(batch_of(&layers[0])).expect("written");
             tables.write(batch_of(&layers[1])).expect("written");
-            let mut buffer = tables.shared.buffer.write();
-            buffer.draining = Arc::new(std::mem::take(&mut buffer.active));
-            drop(buffer);
+            tables.shared.buffer.write().seal(None);
             tables.write(batch_of(&layers[2])).expect("written");
             for direction in [Direction::Ascending, Direction::Descending] {
                 let scan = |tables: &dyn Tables| tables.scan(all(), direction, rows_max);

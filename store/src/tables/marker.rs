@@ -12,9 +12,8 @@ use super::Engine;
 use crate::{FileLock, StoreError};
 
 /// The data format version: it covers the rows and the commands in the journal that produce them.
-const FORMAT_VERSION: u32 = 10;
-/// The format version of Synod 0.1. This build reads it and raises it to [`FORMAT_VERSION`], so
-/// that 0.1 refuses the directory from then on (decision 0092).
+const FORMAT_VERSION: u32 = 11;
+/// The format version of Synod 0.1, which this build migrates.
 const FORMAT_VERSION_OF_0_1: u32 = 9;
 const MARKER_FILE: &str = "tables";
 const MARKER_TEMP_FILE: &str = "tables.new";
@@ -24,6 +23,7 @@ const LOCK_FILE: &str = "lock";
 #[derive(Debug)]
 pub(super) struct TablesDir {
     path: PathBuf,
+    is_of_0_1: bool,
     /// Released on drop or when the process exits.
     _lock: FileLock,
 }
@@ -78,21 +78,29 @@ impl TablesDir {
         let io = |error| StoreError::io(path, error);
         std::fs::create_dir_all(path).map_err(io)?;
         let lock = lock_dir(path)?;
-        match std::fs::read_to_string(path.join(MARKER_FILE)) {
+        let is_of_0_1 = match std::fs::read_to_string(path.join(MARKER_FILE)) {
             Ok(text) => {
                 check_marker(path, &text, expected)?;
-                // Only the format version can still differ.
-                if text != encode(expected) {
-                    write_marker(path, expected).map_err(io)?;
-                }
+                text.starts_with(&format!("synod-tables {FORMAT_VERSION_OF_0_1} "))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 reject_unrelated_files(path)?;
                 write_marker(path, expected).map_err(io)?;
+                false
             }
             Err(error) => return Err(read_error(&path.join(MARKER_FILE), error)),
-        }
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        };
+        Ok(Self { path: path.to_owned(), is_of_0_1, _lock: lock })
+    }
+
+    /// Returns whether the directory had the format of Synod 0.1 when it was claimed.
+    pub(super) fn is_of_0_1(&self) -> bool {
+        self.is_of_0_1
+    }
+
+    /// Durably writes the marker with the current format version.
+    pub(super) fn replace_marker(&self, marker: &Marker) -> Result<(), StoreError> {
+        write_marker(&self.path, marker).map_err(|error| StoreError::io(&self.path, error))
     }
 
     /// Returns the directory's path.
@@ -102,7 +110,7 @@ impl TablesDir {
 
     /// Returns the subdirectory that holds the engine's files.
     pub(super) fn data_dir(&self) -> PathBuf {
-        self.path.join("data")
+        self.path.join("rows")
     }
 
     /// Syncs the directory. Called after the engine has created its subdirectory.
@@ -223,7 +231,7 @@ fn decode(text: &str) -> Result<Marker, MarkerError> {
         return Err(MarkerError::Damaged);
     };
     let format: u32 = format.parse().map_err(|_| MarkerError::Damaged)?;
-    if !(FORMAT_VERSION_OF_0_1..=FORMAT_VERSION).contains(&format) {
+    if ![FORMAT_VERSION_OF_0_1, FORMAT_VERSION].contains(&format) {
         return Err(MarkerError::Version(format));
     }
     let (engine, encrypted) = match rest {
@@ -231,7 +239,10 @@ fn decode(text: &str) -> Result<Marker, MarkerError> {
         [engine, "plain"] => (engine, false),
         _ => return Err(MarkerError::Damaged),
     };
-    let engine = engine.parse().map_err(|_| MarkerError::Damaged)?;
+    let engine = match *engine {
+        "fjall" if format == FORMAT_VERSION_OF_0_1 => Engine::Lsm,
+        name => name.parse().map_err(|_| MarkerError::Damaged)?,
+    };
     Ok(Marker { engine, encrypted })
 }
 
@@ -239,13 +250,13 @@ fn decode(text: &str) -> Result<Marker, MarkerError> {
 mod tests {
     use super::*;
 
-    const FJALL: Marker = Marker { engine: Engine::Fjall, encrypted: false };
+    const LSM: Marker = Marker { engine: Engine::Lsm, encrypted: false };
 
     #[test]
     fn marker_encoding_is_stable() {
-        assert_eq!(encode(&FJALL), "synod-tables 10 fjall plain\n");
+        assert_eq!(encode(&LSM), "synod-tables 11 lsm plain\n");
         let encrypted = Marker { engine: Engine::Sled, encrypted: true };
-        assert_eq!(encode(&encrypted), "synod-tables 10 sled encrypted\n");
+        assert_eq!(encode(&encrypted), "synod-tables 11 sled encrypted\n");
         assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 
@@ -259,38 +270,24 @@ mod tests {
     }
 
     #[test]
-    fn marker_of_version_0_1_is_raised_only_when_the_directory_opens() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let file = dir.path().join(MARKER_FILE);
-        let old = "synod-tables 9 fjall plain\n";
-        std::fs::write(&file, old).expect("written");
-        assert_eq!(Marker::read(dir.path()).expect("a known format"), FJALL);
-        let sled = Marker { engine: Engine::Sled, encrypted: false };
-        TablesDir::claim(dir.path(), &sled).expect_err("another engine");
-        assert_eq!(std::fs::read_to_string(&file).expect("readable"), old);
-        TablesDir::claim(dir.path(), &FJALL).expect("a known format");
-        assert_eq!(std::fs::read_to_string(&file).expect("readable"), encode(&FJALL));
-    }
-
-    #[test]
     fn directory_has_one_owner_at_a_time() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let first = TablesDir::claim(dir.path(), &FJALL).expect("free");
-        let second = TablesDir::claim(dir.path(), &FJALL).expect_err("taken");
+        let first = TablesDir::claim(dir.path(), &LSM).expect("free");
+        let second = TablesDir::claim(dir.path(), &LSM).expect_err("taken");
         assert!(matches!(second, StoreError::Locked { .. }), "{second:?}");
         drop(first);
-        TablesDir::claim(dir.path(), &FJALL).expect("free again");
+        TablesDir::claim(dir.path(), &LSM).expect("free again");
     }
 
     #[test]
     fn other_engine_or_encryption_setting_is_rejected_with_advice() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        drop(TablesDir::claim(dir.path(), &FJALL).expect("new"));
+        drop(TablesDir::claim(dir.path(), &LSM).expect("new"));
         let sled = Marker { engine: Engine::Sled, encrypted: false };
         let error = TablesDir::claim(dir.path(), &sled).expect_err("another engine");
         assert!(matches!(error, StoreError::IncompatibleDirectory { .. }), "{error:?}");
-        assert!(error.to_string().contains("storage.engine = \"fjall\""), "{error}");
-        let encrypted = Marker { engine: Engine::Fjall, encrypted: true };
+        assert!(error.to_string().contains("storage.engine = \"lsm\""), "{error}");
+        let encrypted = Marker { engine: Engine::Lsm, encrypted: true };
         let error = TablesDir::claim(dir.path(), &encrypted).expect_err("not encrypted");
         assert!(matches!(error, StoreError::IncompatibleDirectory { .. }), "{error:?}");
     }
@@ -299,7 +296,7 @@ mod tests {
     fn directory_with_unrelated_files_is_rejected() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(dir.path().join("holiday.jpg"), b"x").expect("written");
-        assert!(TablesDir::claim(dir.path(), &FJALL).is_err());
+        assert!(TablesDir::claim(dir.path(), &LSM).is_err());
     }
 
     #[test]
@@ -307,6 +304,6 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(dir.path().join(MARKER_TEMP_FILE), b"synod-ta").expect("written");
         std::fs::write(dir.path().join(LOCK_FILE), b"").expect("written");
-        TablesDir::claim(dir.path(), &FJALL).expect("treated as a new directory");
+        TablesDir::claim(dir.path(), &LSM).expect("treated as a new directory");
     }
 }

@@ -1,17 +1,16 @@
-//! Opens the tables: locks the directory, starts the engine in it, and adds the layers for
-//! encryption, packs and the write buffer.
+//! Opens the tables: locks the directory, migrates it if necessary, and starts the engine in it
+//! behind a write buffer.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use super::buffered::BufferedTables;
-use super::fjall::{FjallTables, TreeCaches, TreeKind};
+use super::lsm::LsmTables;
 use super::marker::{Marker, TablesDir};
-use super::packed::PackedTables;
 use super::sled::SledTables;
-use super::{Engine, KeyFilter, MemoryTables, Tables};
-use crate::StoreError;
+use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, migration, suspect};
 use crate::encryption::{DataCipher, EncryptedTables};
+use crate::{FsDisk, StoreError};
 
 /// Sled blocks readers while it applies a batch, so its batches stay small.
 const SLED_WRITE_BUFFER_BYTES: usize = 1 << 20;
@@ -21,14 +20,17 @@ const SLED_WRITE_BUFFER_BYTES: usize = 1 << 20;
 pub struct TablesOptions {
     /// Size of the read cache in bytes.
     pub cache_bytes: u64,
-    /// Size in bytes at which the write buffer is written to an SST file (fjall only). A smaller
+    /// Size in bytes at which the write buffer is written to SST files (default engine only). A smaller
     /// value uses less memory and shortens a restart, but causes more compaction.
     pub write_buffer_bytes: usize,
     /// Encrypts values at rest. Encryption cannot be turned on or off for an existing directory.
     pub cipher: Option<Arc<DataCipher>>,
-    /// The rows that are rarely replaced, whose values are compressed and stored apart from their keys
-    /// (fjall only). Such a value has at most 8 MiB. It cannot change for an existing directory.
-    pub is_packed: KeyFilter,
+    /// Size in bytes, before compression, at which an SST file ends. Erasing a row rewrites its file.
+    pub file_bytes: u64,
+    /// Describes the rows to the default engine.
+    pub layout: RowLayout,
+    /// Converts the rows of a directory that Synod 0.1 wrote.
+    pub convert_rows: ConvertRows,
 }
 
 impl Default for TablesOptions {
@@ -38,7 +40,9 @@ impl Default for TablesOptions {
             cache_bytes: 16 * 1024 * 1024,
             write_buffer_bytes: 32 * 1024 * 1024,
             cipher: None,
-            is_packed: |_| false,
+            file_bytes: 8 * 1024 * 1024,
+            layout: RowLayout::default(),
+            convert_rows: |rows| rows,
         }
     }
 }
@@ -55,8 +59,8 @@ impl TablesOptions {
     }
 }
 
-/// Opens the tables in the directory `path`, creating it if necessary. [`Engine::Memory`] starts
-/// empty and ignores the path.
+/// Opens the tables in the directory `path`, creating or migrating it if necessary.
+/// [`Engine::Memory`] starts empty and ignores the path.
 ///
 /// # Errors
 /// [`StoreError::Locked`] if a process has the directory open;
@@ -67,47 +71,41 @@ pub fn open_tables(
     path: impl AsRef<Path>,
     options: &TablesOptions,
 ) -> Result<Arc<dyn Tables>, StoreError> {
+    if engine == Engine::Memory {
+        return Ok(with_encryption(MemoryTables::new(), options));
+    }
     let marker = Marker { engine, encrypted: options.cipher.is_some() };
-    let claim = || TablesDir::claim(path.as_ref(), &marker);
-    Ok(match engine {
-        Engine::Fjall => {
-            let dir = Arc::new(claim()?);
-            let caches = TreeCaches::new(options.cache_bytes);
-            let open = |kind| FjallTables::open(Arc::clone(&dir), kind, &caches);
-            let rows = with_encryption(open(TreeKind::Rows)?, options, options.is_packed);
-            let packs = with_encryption(open(TreeKind::Packs)?, options, |_| false);
-            let engine = PackedTables::open(rows, packs, options.is_packed, dir.path().into())?;
-            Arc::new(BufferedTables::new(engine, options.write_buffer_bytes)?)
-        }
-        Engine::Sled => {
-            let engine = with_encryption(SledTables::open(claim()?, options)?, options, |_| false);
-            Arc::new(BufferedTables::new(engine, SLED_WRITE_BUFFER_BYTES)?)
-        }
-        Engine::Memory => with_encryption(MemoryTables::new(), options, |_| false),
-    })
+    let dir = Arc::new(TablesDir::claim(path.as_ref(), &marker)?);
+    migration::migrate(&dir, &marker, options)?;
+    open_engine(engine, &dir, options)
 }
 
-/// Opens the tables in `path` with the engine that wrote them, without decrypting values or following
-/// pointers to packs. Meant for
-/// tools that count rows. Use it on a copy, because an engine modifies its files when it opens
-/// them.
+/// Starts one of the durable engines.
+pub(super) fn open_engine(
+    engine: Engine,
+    dir: &Arc<TablesDir>,
+    options: &TablesOptions,
+) -> Result<Arc<dyn Tables>, StoreError> {
+    let data_dir = dir.data_dir();
+    let dir = Arc::clone(dir);
+    if engine == Engine::Sled {
+        let sled = with_encryption(SledTables::open(dir, &data_dir, options)?, options);
+        return Ok(Arc::new(BufferedTables::new(sled, SLED_WRITE_BUFFER_BYTES)?));
+    }
+    // The journal decides which file systems are good enough.
+    let disk = Arc::new(FsDisk::open_allowing_network_fs(data_dir)?);
+    // It also keeps the directory locked for as long as anything can read it.
+    let on_corruption = Box::new(move || suspect::mark(dir.path()));
+    let tree = LsmTables::open(disk, options, on_corruption)?;
+    Ok(Arc::new(BufferedTables::new(tree, options.write_buffer_bytes)?))
+}
+
+/// Returns the engine that opens the tables in `path`.
 ///
 /// # Errors
-/// As [`open_tables`], or if the directory contains no tables.
-pub fn open_raw_tables(path: impl AsRef<Path>) -> Result<(Engine, Arc<dyn Tables>), StoreError> {
-    let path = path.as_ref();
-    let marker = Marker::read(path)?;
-    let options = TablesOptions::default();
-    let tables: Arc<dyn Tables> = match marker.engine {
-        Engine::Fjall => {
-            let dir = TablesDir::claim(path, &marker)?;
-            let caches = TreeCaches::new(options.cache_bytes);
-            Arc::new(FjallTables::open(Arc::new(dir), TreeKind::Rows, &caches)?)
-        }
-        Engine::Sled => Arc::new(SledTables::open(TablesDir::claim(path, &marker)?, &options)?),
-        Engine::Memory => Arc::new(MemoryTables::new()),
-    };
-    Ok((marker.engine, tables))
+/// If the directory contains no tables, or tables of an unknown format.
+pub fn stored_engine(path: impl AsRef<Path>) -> Result<Engine, StoreError> {
+    Ok(Marker::read(path.as_ref())?.engine)
 }
 
 /// Checks the data format version of the tables in `path` without changing anything. A missing or
@@ -133,15 +131,9 @@ pub fn is_open_elsewhere(path: impl AsRef<Path>) -> Result<bool, StoreError> {
 
 /// Adds the encryption layer, if configured. It goes below the write buffer, so a row that is
 /// overwritten while buffered is encrypted only once.
-fn with_encryption(
-    tables: impl Tables,
-    options: &TablesOptions,
-    is_exempt: KeyFilter,
-) -> Arc<dyn Tables> {
+pub(super) fn with_encryption(tables: impl Tables, options: &TablesOptions) -> Arc<dyn Tables> {
     match &options.cipher {
-        Some(cipher) => {
-            Arc::new(EncryptedTables::new(tables, Arc::clone(cipher)).except(is_exempt))
-        }
+        Some(cipher) => Arc::new(EncryptedTables::new(tables, Arc::clone(cipher))),
         None => Arc::new(tables),
     }
 }

@@ -56,7 +56,8 @@ struct SledInner {
     poisoned: Mutex<Option<String>>,
     /// Files of oversized values that are already durable.
     synced: Mutex<BTreeSet<OsString>>,
-    dir: TablesDir,
+    data_dir: PathBuf,
+    dir: Arc<TablesDir>,
 }
 
 /// Attempts to take sled's own file lock. Only this process can be holding it, because the
@@ -97,14 +98,18 @@ fn is_lock_error(error: &io::Error) -> bool {
 }
 
 impl SledTables {
-    /// Opens or creates the database in `dir`.
-    pub(super) fn open(dir: TablesDir, options: &TablesOptions) -> Result<Self, StoreError> {
+    /// Opens or creates the database in `data_dir`, a subdirectory of `dir`.
+    pub(super) fn open(
+        dir: Arc<TablesDir>,
+        data_dir: &Path,
+        options: &TablesOptions,
+    ) -> Result<Self, StoreError> {
         let config = ::sled::Config::new()
-            .path(dir.data_dir())
+            .path(data_dir)
             .cache_capacity(options.cache_bytes)
             .flush_every_ms(None);
         let database = open_database(&config, &dir)?;
-        let path = dir.data_dir().join(DATABASE_FILE);
+        let path = data_dir.join(DATABASE_FILE);
         let file = File::open(&path).map_err(|error| StoreError::io(&path, error))?;
         let inner = SledInner {
             database,
@@ -113,12 +118,13 @@ impl SledTables {
             views: OpenViews::default(),
             poisoned: Mutex::new(None),
             synced: Mutex::new(BTreeSet::new()),
+            data_dir: data_dir.to_owned(),
             dir,
         };
         // Recovered data may exist only in the page cache. Make it and the directory entries
         // durable before they are used.
         inner.sync().map_err(|error| StoreError::io(inner.dir.path(), error))?;
-        sync_dir(&inner.dir.data_dir()).map_err(|error| StoreError::io(&path, error))?;
+        sync_dir(data_dir).map_err(|error| StoreError::io(&path, error))?;
         inner.dir.sync()?;
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -150,7 +156,7 @@ impl SledInner {
     }
 
     fn sync_oversized(&self) -> io::Result<()> {
-        let dir: PathBuf = self.dir.data_dir().join(OVERSIZED_DIR);
+        let dir = self.data_dir.join(OVERSIZED_DIR);
         let mut synced = self.synced.lock();
         let mut present = BTreeSet::new();
         for entry in std::fs::read_dir(&dir)? {

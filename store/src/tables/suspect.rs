@@ -8,14 +8,14 @@
 use std::fs::File;
 use std::path::Path;
 
-use super::{KEY_BYTES_MAX, KeyRange, Tables};
+use super::{KeyRange, Tables};
 use crate::StoreError;
 
 /// The marker file, in the tables' directory. It holds the key at which verification resumes, or is
 /// empty to start from the beginning.
 const SUSPECT_FILE: &str = "suspect";
-/// One in this many rows is also looked up by key, which reads blocks that a scan skips.
-const POINT_LOOKUP_INTERVAL: u64 = 64;
+/// The time is checked once in this many rows.
+const TIME_CHECK_INTERVAL: u64 = 64;
 
 /// Marks the tables in `dir` as suspect. The marker is not synced: if it is lost, the next failure
 /// recreates it.
@@ -49,16 +49,13 @@ pub fn verify_suspect_tables(
     if from.is_empty() {
         from.push(0);
     }
-    let mut rows = tables.view(KeyRange::new(from, vec![0xff; KEY_BYTES_MAX]))?;
+    let mut rows = tables.view(KeyRange::new(from, KeyRange::all().end))?;
     let mut rows_read = 0_u64;
     let mut resume_key = None;
     while let Some((key, _)) = rows.next()? {
-        if rows_read.is_multiple_of(POINT_LOOKUP_INTERVAL) {
-            if is_out_of_time() {
-                resume_key = Some(key);
-                break;
-            }
-            tables.get(&key)?;
+        if rows_read.is_multiple_of(TIME_CHECK_INTERVAL) && is_out_of_time() {
+            resume_key = Some(key);
+            break;
         }
         rows_read += 1;
     }

@@ -38,10 +38,13 @@ impl EngineVariant {
             let ring = dir.join("keys");
             Arc::new(DataCipher::open(&ring, key, Box::new(SystemEntropy)).expect("a key ring"))
         });
-        // Half of all keys, so that every test covers both kinds of row.
-        let is_packed = |key: &[u8]| key.iter().fold(0, |all, byte| all ^ byte) % 2 == 0;
-        let options =
-            TablesOptions { cache_bytes: 2 << 20, write_buffer_bytes: 1 << 20, cipher, is_packed };
+        let options = TablesOptions {
+            cache_bytes: 2 << 20,
+            write_buffer_bytes: 1 << 20,
+            file_bytes: 256 << 10,
+            cipher,
+            ..TablesOptions::default()
+        };
         let mut result = open_tables(self.engine, dir.join("tables"), &options);
         let (_sender, pause) = channel::<()>();
         for _ in 0..LOCK_ATTEMPTS_MAX {

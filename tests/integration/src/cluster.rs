@@ -14,8 +14,7 @@ use cluster_config::FeatureLevel;
 use harness::{Home, TestNode};
 use node::config::Config;
 use serde_json::{Value, json};
-use store::encryption::{DataCipher, NodeKey, SystemEntropy};
-use store::tables::{Engine, Tables, TablesOptions, open_tables};
+use store::tables::Tables;
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
@@ -227,14 +226,7 @@ impl Cluster {
             Backend::Virtual(node) => return Arc::new(node.tables.clone()),
             Backend::Process(process) => &process.data,
         };
-        let key = NodeKey::load(&data.join("node.key")).expect("the node key loads");
-        let cipher = DataCipher::open(&data.join("data.keys"), key, Box::new(SystemEntropy));
-        let options = TablesOptions {
-            cipher: Some(Arc::new(cipher.expect("the key ring opens"))),
-            is_packed: proto::keys::is_append_only,
-            ..TablesOptions::default()
-        };
-        open_tables(Engine::Fjall, data.join("tables"), &options).expect("the tables open")
+        node::open_stopped_tables(data, None, &data.join("tables")).expect("the tables open")
     }
 
     /// Returns a node's disks and rows, or `None` if it is a process.

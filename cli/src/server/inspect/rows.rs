@@ -1,5 +1,4 @@
-//! Counts table rows by the kind of their key. Values are never inspected: they may be encrypted,
-//! and they are private.
+//! Counts table rows by the kind of their key. Values are never inspected: they are private.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +22,7 @@ impl RowCounts {
 /// Counts all rows.
 pub(super) fn count(engine: &'static str, tables: &dyn Tables) -> Result<RowCounts, StoreError> {
     let mut rows = BTreeMap::new();
-    // This range covers all keys: the highest prefix is the reserved slot, `0xffff`.
-    let everything = KeyRange::new(vec![0], vec![0xff; 3]);
-    let mut view = tables.view(everything)?;
+    let mut view = tables.view(KeyRange::all())?;
     while let Some((key, _)) = view.next()? {
         *rows.entry(keys::parse(&key).as_ref().map_or("unknown", Key::kind)).or_insert(0) += 1;
     }

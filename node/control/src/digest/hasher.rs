@@ -1,7 +1,10 @@
-//! Computes the digest of a group's state as a two-level SHA-256 hash tree.
+//! Computes the digest of a group's state.
 //!
-//! The rows of each slot are hashed separately, as are the rows that belong to no slot. The root
-//! hashes those digests. The root shows whether two states differ, and the slot digests show where.
+//! Each slot has a summary of its rows, and the rows that belong to no slot have one together. The
+//! root is the SHA-256 of those. It shows whether two states differ, and the summaries show where.
+//! The default engine keeps the summaries current; on other engines they are computed from the rows.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::keys;
@@ -9,9 +12,11 @@ use raft::{AppliedState, GroupId, RowReader};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use shard::state as shard;
+use store::StoreError;
+use store::tables::{PendingCheckpoint, RowSummary};
 
 use super::DIGEST_VERSION;
-use super::divergence::StateDigest;
+use super::divergence::{NO_SLOT, StateDigest};
 
 /// Bytes of rows read per step. The thread is free for other work between steps.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -20,7 +25,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DigestTree {
     pub(super) root: StateDigest,
-    /// The first eight bytes of the digest of each non-empty slot, in slot order.
+    /// The checksum of each non-empty slot, in slot order.
     pub(super) slots: Vec<(u16, u64)>,
 }
 
@@ -29,10 +34,9 @@ pub(super) struct StateHasher {
     group: GroupId,
     rows: Box<dyn RowReader>,
     root: Context,
-    slots: Vec<(u16, u64)>,
-    current_slot: Option<(u16, Context)>,
-    /// Whether the applied-state row named the group's slots. Always true for the metadata group.
-    has_slot_range: bool,
+    slots: BTreeMap<u16, RowSummary>,
+    applied_key: Bytes,
+    applied_row: Option<Bytes>,
 }
 
 const DIGEST_BYTES: usize = 32;
@@ -47,83 +51,76 @@ impl StateHasher {
             .position
             .map_or([0; 3], |position| [position.term, position.node, position.index]);
         position.iter().for_each(|number| root.update(&number.to_be_bytes()));
-        update_with_length(&mut root, &applied.membership);
+        root.update(&(applied.membership.len() as u64).to_be_bytes());
+        root.update(&applied.membership);
         Self {
             group,
             rows,
             root,
-            slots: Vec::new(),
-            current_slot: None,
-            has_slot_range: group.is_meta(),
+            slots: BTreeMap::new(),
+            applied_key: keys::applied(group),
+            applied_row: None,
         }
     }
 
     /// Hashes the next chunk of rows and returns its size in bytes, or `None` at the end. An error
     /// says why the state cannot be hashed.
     pub(super) fn hash_chunk(&mut self) -> Result<Option<usize>, String> {
+        if let Some(checkpoint) = self.rows.take_checkpoint() {
+            let added = self.add_checkpoint(checkpoint);
+            added.map_err(|error| format!("cannot read the replica's tables: {error}"))?;
+        }
         let rows = self.rows.next_chunk(CHUNK_BYTES);
         let rows = rows.map_err(|error| format!("cannot read the replica's rows: {error}"))?;
         let Some(rows) = rows else { return Ok(None) };
         let mut bytes = 0;
         for (key, value) in rows {
             bytes += key.len() + value.len();
-            self.hash_row(&key, &value)?;
+            self.add(&key, RowSummary::of_row(&key, &value));
+            if key == self.applied_key {
+                self.applied_row = Some(value);
+            }
         }
         Ok(Some(bytes))
     }
 
-    fn hash_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), String> {
-        let slot = key.first_chunk().map(|slot| u16::from_be_bytes(*slot));
-        let slot = slot.ok_or_else(|| "a row's key has no slot prefix".to_owned())?;
-        if *key == keys::applied(self.group) {
-            // A replica that has not rewritten this row lately may still have an older release's
-            // format, which lacks the slots.
-            let slots = shard::decode_owned_slots(value).map_err(|error| error.to_string())?;
-            self.has_slot_range = slots.is_some();
+    fn add_checkpoint(&mut self, checkpoint: PendingCheckpoint) -> Result<(), StoreError> {
+        let checkpoint = checkpoint.wait()?;
+        for (partition, summary) in checkpoint.summaries() {
+            self.add(partition.prefix(), summary);
         }
-        if self.current_slot.as_ref().is_none_or(|(open, _)| *open != slot) {
-            self.finish_slot();
-            self.current_slot = Some((slot, Context::new(&SHA256)));
-        }
-        let (_, context) = self.current_slot.as_mut().expect("just opened");
-        update_with_length(context, key);
-        update_with_length(context, value);
+        self.applied_row = checkpoint.get(&self.applied_key)?;
         Ok(())
     }
 
-    fn finish_slot(&mut self) {
-        let Some((slot, context)) = self.current_slot.take() else { return };
-        let digest = context.finish();
-        self.root.update(&slot.to_be_bytes());
-        self.root.update(digest.as_ref());
-        let prefix = digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
-        self.slots.push((slot, u64::from_be_bytes(*prefix)));
+    fn add(&mut self, key: &[u8], summary: RowSummary) {
+        let slot = key.first_chunk().map_or(NO_SLOT, |slot| u16::from_be_bytes(*slot));
+        *self.slots.entry(slot).or_default() += summary;
     }
 
-    /// Returns the digests, or an error if the state does not record its slot range.
+    /// Returns the digests, or an error if a shard's state does not record its slot range.
     pub(super) fn finish(mut self) -> Result<DigestTree, String> {
-        self.finish_slot();
-        if !self.has_slot_range {
+        let owned = self.applied_row.and_then(|row| shard::decode_owned_slots(&row).ok()?);
+        if owned.is_none() && !self.group.is_meta() {
             return Err("the replica's applied state does not record its slots".to_owned());
+        }
+        for (slot, summary) in &self.slots {
+            for number in [u64::from(*slot), summary.rows, summary.bytes, summary.checksum] {
+                self.root.update(&number.to_be_bytes());
+            }
         }
         let root = self.root.finish();
         let root: [u8; DIGEST_BYTES] = root.as_ref().try_into().expect("SHA-256 has 32 bytes");
-        Ok(DigestTree { root: StateDigest(root), slots: self.slots })
+        let slots = self.slots.iter().map(|(slot, summary)| (*slot, summary.checksum)).collect();
+        Ok(DigestTree { root: StateDigest(root), slots })
     }
-}
-
-/// Hashes `bytes` with a length prefix, so that different rows cannot concatenate to the same
-/// input.
-fn update_with_length(context: &mut Context, bytes: &[u8]) {
-    context.update(&(bytes.len() as u64).to_be_bytes());
-    context.update(bytes);
 }
 
 #[cfg(test)]
 mod tests {
     use proto::{row, rows};
-    use raft::{FatalError, Position};
-    use store::tables::Row;
+    use raft::{FatalError, Position, StateMachine as _};
+    use store::tables::{Batch, Engine, Row, TablesOptions, open_tables};
 
     use super::*;
 
@@ -201,6 +198,25 @@ mod tests {
         others.push(original);
         let distinct: std::collections::BTreeSet<StateDigest> = others.iter().copied().collect();
         assert_eq!(distinct.len(), others.len());
+    }
+
+    #[test]
+    fn default_engine_gives_the_same_digest_without_reading_rows() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let options =
+            TablesOptions { layout: runtime::disk::ROW_LAYOUT, ..TablesOptions::default() };
+        let tables = open_tables(Engine::Lsm, dir.path(), &options).expect("new");
+        let mut rows = state();
+        rows.push((keys::feed(GROUP, 1), Bytes::from_static(b"events")));
+        let mut batch = Batch::new();
+        rows.iter().for_each(|(key, value)| batch.put(key.clone(), value.clone()));
+        batch.put(keys::feed(GroupId(4), 1), "of another shard");
+        batch.put(vec![0, 64, 0x20], "of another shard");
+        tables.write(batch).expect("written");
+        let machine = shard::ShardStateMachine::open_offline(GROUP, 0..64, tables).expect("intact");
+        let mut hasher = StateHasher::new(GROUP, &applied_at(9), machine.view().expect("opened"));
+        assert_eq!(hasher.hash_chunk(), Ok(None));
+        assert_eq!(hasher.finish().expect("a state"), hash_state(9, rows, 2).expect("a state"));
     }
 
     #[test]

@@ -283,7 +283,7 @@ mod tests {
         };
         assert_eq!(origin_of("data"), ("\"/etc/synod/d\"", true));
         assert_eq!(origin_of("storage.segment_bytes"), ("2097152", true));
-        assert_eq!(origin_of("storage.engine"), ("\"fjall\"", false));
+        assert_eq!(origin_of("storage.engine"), ("\"lsm\"", false));
         assert!(!origin_of("limits.sends.burst").1);
     }
 

@@ -1,8 +1,9 @@
 //! A lazy view of a shard's complete state, used to send a Raft snapshot.
 //!
 //! It yields, in key order, the rows of the shard's slots, the applied-state row with the outbox
-//! counters, the outbox and the feed. The parts are opened one after another but are consistent,
-//! because the state machine that opens them is their only writer.
+//! counters, the outbox and the feed. On an engine without checkpoints these are opened one after
+//! another. They are still consistent, because the state machine that opens them is
+//! their only writer.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,16 +11,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use proto::keys;
 use raft::{FatalError, GroupId, RowReader};
-use store::tables::{KeyRange, Row, RowView, Tables};
+use store::tables::{KeyRange, PendingCheckpoint, Row, RowView, Tables};
 
 /// A lazy iterator over all rows of a shard.
 pub(super) struct SnapshotView {
-    parts: VecDeque<ViewPart>,
-}
-
-enum ViewPart {
-    Range(Box<dyn RowView>),
-    Row(Option<Row>),
+    /// Becomes the only part at the first read.
+    checkpoint: Option<PendingCheckpoint>,
+    parts: VecDeque<Box<dyn RowView>>,
 }
 
 impl SnapshotView {
@@ -28,28 +26,29 @@ impl SnapshotView {
         slots: Range<u16>,
         tables: &dyn Tables,
     ) -> Result<Self, FatalError> {
-        let range = |range: Range<Bytes>| tables.view(KeyRange::new(range.start, range.end));
-        let applied = keys::applied(group);
-        let counters = tables.get(&applied)?.map(|value| (applied, value));
-        Ok(Self {
-            parts: VecDeque::from([
-                ViewPart::Range(range(keys::slot_range(slots.start, slots.end))?),
-                ViewPart::Row(counters),
-                ViewPart::Range(range(keys::outbox_range(group))?),
-                ViewPart::Range(range(keys::feed_range(group))?),
-            ]),
-        })
+        let range = |range: Range<Bytes>| KeyRange::new(range.start, range.end);
+        let ranges = [
+            range(keys::slot_range(slots.start, slots.end)),
+            KeyRange::with_prefix(&keys::applied(group)),
+            range(keys::outbox_range(group)),
+            range(keys::feed_range(group)),
+        ];
+        let checkpoint = tables.checkpoint(&ranges);
+        let parts = match checkpoint {
+            Some(_) => VecDeque::new(),
+            None => ranges.into_iter().map(|range| tables.view(range)).collect::<Result<_, _>>()?,
+        };
+        Ok(Self { checkpoint, parts })
     }
 
-    /// Returns the next row in key order.
+    /// Returns the next row in key order. Blocks on the disk.
     pub(super) fn next(&mut self) -> Result<Option<Row>, FatalError> {
+        if let Some(checkpoint) = self.checkpoint.take() {
+            self.parts.push_back(checkpoint.wait()?.into_rows());
+        }
         while let Some(part) = self.parts.front_mut() {
-            let row = match part {
-                ViewPart::Range(view) => view.next()?,
-                ViewPart::Row(row) => row.take(),
-            };
-            if row.is_some() {
-                return Ok(row);
+            if let Some(row) = part.next()? {
+                return Ok(Some(row));
             }
             self.parts.pop_front();
         }
@@ -69,5 +68,9 @@ impl RowReader for SnapshotView {
             rows.push((key, value));
         }
         Ok((!rows.is_empty()).then_some(rows))
+    }
+
+    fn take_checkpoint(&mut self) -> Option<PendingCheckpoint> {
+        self.checkpoint.take()
     }
 }

@@ -335,8 +335,6 @@ impl StateMachine for ShardStateMachine {
         // After the listener has released the readers of the old slots, because the rows of any
         // slots that the snapshot lacks may be deleted from here on.
         self.owners.hold(self.group, slots)?;
-        // The snapshot may include deletions that this replica never applied, of unknown size.
-        self.tables.note_erased(1);
         Ok(())
     }
 

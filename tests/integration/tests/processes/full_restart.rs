@@ -96,8 +96,8 @@ async fn check_full_restart(engine: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_survives_a_full_cluster_restart_on_fjall() {
-    check_full_restart("fjall").await;
+async fn state_survives_a_full_cluster_restart_on_lsm() {
+    check_full_restart("lsm").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use store::StoreError;
-use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
+use store::tables::{Batch, Direction, KeyRange, PendingCheckpoint, Row, RowView, Tables};
 
 /// The rows of `slots`, and those that belong to no slot, until `released` is set.
 pub(super) struct LocalTables {
@@ -64,6 +64,14 @@ impl Tables for LocalTables {
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
         self.check_range(&range, self.tables.view(range.clone())?)
+    }
+
+    fn checkpoint(&self, ranges: &[KeyRange]) -> Option<PendingCheckpoint> {
+        let checkpoint = self.tables.checkpoint(ranges)?;
+        ranges
+            .iter()
+            .try_fold(checkpoint, |checkpoint, range| self.check_range(range, checkpoint))
+            .ok()
     }
 
     /// Only a shard's state machine writes its rows.

@@ -1,0 +1,175 @@
+//! What the table engine must know about each kind of row. `store::tables::RowLayout` gives the
+//! contract of each function.
+
+use prost::Message;
+
+use super::{Key, Kind, RESERVED, parse};
+use crate::rows;
+
+const SLOT_BYTES: usize = 2;
+/// The slot, the kind, and the rest of a conversation's id.
+const CONVERSATION_PREFIX_BYTES: usize = 17;
+/// A message ends with its chain value and its salt, which has a tag and a length before it.
+const MESSAGE_RANDOM_BYTES: usize = 32 + 2 + 16;
+
+/// Returns whether `key` has the kind byte of one of `kinds`. Some kinds share theirs.
+fn has_kind_byte(key: &[u8], kinds: &[Kind]) -> bool {
+    kinds.iter().any(|kind| kind.layout().prefix.first() == key.get(SLOT_BYTES))
+}
+
+/// Returns the length of the prefix that names a key's partition: a slot, or outside the slots a
+/// kind of row, of one Raft group if it has one. The result for a key must never change.
+pub fn partition_len(key: &[u8]) -> usize {
+    let of_a_group = [Kind::Applied, Kind::Outbox, Kind::Staging, Kind::Installing, Kind::Feed];
+    if !key.starts_with(&RESERVED.to_be_bytes()) {
+        SLOT_BYTES
+    } else if has_kind_byte(key, &of_a_group) {
+        SLOT_BYTES + 1 + size_of::<u32>()
+    } else {
+        SLOT_BYTES + 1
+    }
+}
+
+/// Returns the length of the prefix that is common to a conversation's state, messages, message ids
+/// or changes, or to a user's state. The result for a key must never change.
+pub fn prefix_len(key: &[u8]) -> Option<usize> {
+    if has_kind_byte(key, &[Kind::Message, Kind::MessageRef, Kind::Head, Kind::Change]) {
+        return Some(CONVERSATION_PREFIX_BYTES);
+    }
+    let user = key.get(SLOT_BYTES + 1..).filter(|_| has_kind_byte(key, &[Kind::User]))?;
+    let terminator = user.iter().position(|byte| *byte == 0)?;
+    Some(SLOT_BYTES + 1 + terminator + 1)
+}
+
+/// Returns how many bytes at the end of a row's value are not worth compressing.
+pub fn random_suffix_len(key: &[u8]) -> usize {
+    if has_kind_byte(key, &[Kind::Message]) { MESSAGE_RANDOM_BYTES } else { 0 }
+}
+
+/// Returns whether the key alone tells something that goes with its row: whom a user has blocked,
+/// or the hash of a push address.
+pub fn is_key_private(key: &[u8]) -> bool {
+    has_kind_byte(key, &[Kind::BlockListEntry, Kind::PushClaim])
+        && matches!(parse(key), Ok(Key::BlockListEntry(..) | Key::PushClaim(_)))
+}
+
+/// Returns whether replacing the value `old` by `new`, or deleting it, erases content. The files and
+/// backup chunks with any older value of the row are then rewritten.
+///
+/// That is assumed of every change, except of the positions and counters listed here.
+pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
+    match parse(key) {
+        Ok(
+            Key::Member(..)
+            | Key::SenderState(..)
+            | Key::Cursor(..)
+            | Key::Receipts(_)
+            | Key::MemberHistory(..)
+            | Key::Usage(..)
+            | Key::ChannelMember(..)
+            | Key::ChannelUsage(..)
+            | Key::MessageRef(..)
+            | Key::Attachment(..)
+            | Key::Reply(..)
+            | Key::PushNotification(..)
+            | Key::PushMark(..)
+            | Key::StorageUsage(_)
+            | Key::Retention(_)
+            | Key::GrantEpoch(_)
+            | Key::UsageReport(..)
+            | Key::Applied(_)
+            | Key::Feed(..)
+            | Key::Scrub,
+        ) => false,
+        Ok(Key::ListEntry(..)) => new.is_none(),
+        Ok(Key::Head(_)) => differs_in(old, new, |head: rows::Head| head.kind),
+        Ok(Key::Device(..)) => differs_in(old, new, |device: rows::Device| device.name),
+        Ok(Key::PushRegistration(..)) => {
+            differs_in(old, new, |push: rows::PushRegistration| push.target)
+        }
+        Ok(Key::Asset(_)) => differs_in(old, new, |asset: rows::Asset| asset.name),
+        Ok(Key::KeyBackup(_)) => {
+            differs_in(old, new, |state: rows::KeyBackupState| state.generation)
+        }
+        Ok(Key::User(_)) => differs_in(old, new, |user: rows::User| rows::User {
+            last_seen_ms: 0,
+            devices_last_seen: Vec::new(),
+            known_addresses: Vec::new(),
+            ..user
+        }),
+        _ => true,
+    }
+}
+
+/// Returns whether a row is deleted, cannot be decoded, or changes in the part that `content` selects.
+fn differs_in<R: Message + Default, C: PartialEq>(
+    old: &[u8],
+    new: Option<&[u8]>,
+    content: fn(R) -> C,
+) -> bool {
+    match (R::decode(old), new.map(R::decode)) {
+        (Ok(old), Some(Ok(new))) => content(old) != content(new),
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::{ConversationId, Seq, UserId};
+    use cluster_config::GroupId;
+
+    use super::*;
+    use crate::keys;
+
+    fn conversation() -> ConversationId {
+        ConversationId::from_bytes(&[1; 16]).expect("a valid slot")
+    }
+
+    fn ann() -> UserId {
+        UserId::parse("ann").expect("valid")
+    }
+
+    #[test]
+    fn partitions_and_prefixes_match_the_ranges_that_are_read() {
+        let message = keys::message(conversation(), Seq(1));
+        assert_eq!(partition_len(&message), keys::slot_range(0, 1).start.len());
+        assert_eq!(
+            prefix_len(&message),
+            Some(keys::all_messages_range(conversation()).start.len())
+        );
+        assert_eq!(prefix_len(&keys::settings(&ann())), Some(keys::user_range(&ann()).start.len()));
+        let group = GroupId(7);
+        assert_eq!(partition_len(&keys::feed(group, 1)), keys::feed_range(group).start.len());
+        assert_eq!(partition_len(&keys::outbox(group, 1)), keys::outbox_range(group).start.len());
+        assert_eq!(partition_len(&keys::applied(group)), keys::applied(group).len());
+    }
+
+    #[test]
+    fn activity_erases_nothing_but_a_new_name_or_a_deletion_does() {
+        let head = |name: &str, last_seq| {
+            let group = rows::Group { name: name.to_owned(), ..Default::default() };
+            rows::Head {
+                kind: Some(rows::head::Kind::Group(group)),
+                last_seq,
+                ..Default::default()
+            }
+            .encode_to_vec()
+        };
+        let user = |name: &str, last_seen_ms| {
+            rows::User { display_name: name.to_owned(), last_seen_ms, ..Default::default() }
+                .encode_to_vec()
+        };
+        for (key, [old, active, renamed]) in [
+            (keys::head(conversation()), [head("a", 1), head("a", 2), head("", 1)]),
+            (keys::user(&ann()), [user("a", 1), user("a", 2), user("", 1)]),
+        ] {
+            assert!(!erases(&key, &old, Some(&active)));
+            assert!(erases(&key, &old, Some(&renamed)) && erases(&key, &old, None));
+        }
+        assert!(erases(&keys::message(conversation(), Seq(1)), b"text", Some(b"")));
+        assert!(
+            is_key_private(&keys::block_list_entry(&ann(), &ann()))
+                && !is_key_private(&keys::user(&ann()))
+        );
+    }
+}

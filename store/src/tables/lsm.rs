@@ -1,0 +1,384 @@
+//! The default table engine: a log-structured merge tree whose upkeep costs what has changed
+//! (decision 0093).
+//!
+//! Each batch becomes a *run*: its rows in key order, in immutable files of compressed and
+//! encrypted blocks. A read asks the runs from the newest to the oldest, and a thread merges runs
+//! of similar size, so there are about ten. The Raft log is the only write-ahead log, and the
+//! [write buffer](super::buffered) is the only memtable. A batch costs several fsyncs, so callers
+//! must write few and large ones.
+//!
+//! Unlike most such trees, this one looks up each row that a batch replaces. It therefore knows:
+//!
+//! - **which files hold erased content**, and [`Tables::compact`] rewrites those;
+//! - **the size and checksum of each partition**, so shards are sized and compared without reads.
+//!
+//! Rows and index entries carry the number of their batch, its *generation*, so a [`Checkpoint`]
+//! finds what has changed without reading the rest.
+//!
+//! One lock serializes all changes. Each writes new files and then replaces the manifest, so a
+//! crash leaves the old or the new state. Readers never take that lock.
+
+mod block;
+mod checkpoint;
+mod compaction;
+mod filter;
+mod ingest;
+mod lookup;
+mod manifest;
+mod output;
+mod scan;
+mod sst;
+mod storage;
+
+use std::collections::BTreeSet;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{FairMutex, FairMutexGuard, RwLock};
+
+pub use self::checkpoint::{Change, Changes, Checkpoint, CheckpointId, PendingCheckpoint};
+use self::compaction::CleaningScope;
+use self::filter::KeyHash;
+use self::lookup::RunLookup;
+use self::manifest::{MANIFEST_FILE, Manifest, Run};
+use self::output::FileSet;
+use self::scan::{MergedScan, ScanSpec};
+use self::storage::{Caching, FileId, OnCorruption, Storage, parse_file_name};
+use super::{
+    Batch, Direction, Engine, GarbageStats, KeyRange, Row, RowChange, RowView, Tables,
+    TablesOptions, assert_bounds,
+};
+use crate::disk::{Disk, DiskSpace, DiskThread, ExecutionMode};
+use crate::{Entropy as _, StoreError, SystemEntropy};
+
+/// With this many runs, merging has fallen behind, and a writer helps before it adds another.
+const RUNS_MAX: usize = 32;
+/// The manifest is saved after this many steps of compaction. Until then their inputs stay on disk.
+const UNSAVED_STEPS_MAX: u32 = 8;
+/// A [`CheckpointId`] stays valid for this many restarts.
+const INCARNATIONS_MAX: usize = 256;
+/// How often an idle engine removes the files that readers have released.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often, and how many times, a cleaning checks for readers of the old files: about an hour.
+const READER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const READER_CHECKS_MAX: usize = 36_000;
+
+/// [`Tables`] stored in an LSM tree.
+pub(super) struct LsmTables {
+    tree: Arc<Tree>,
+    /// `None` on a simulated disk, which has no threads.
+    merger: Option<Merger>,
+}
+
+struct Merger {
+    /// Wakes the thread. Dropping it ends the thread.
+    wake: SyncSender<()>,
+    thread: Box<dyn DiskThread>,
+}
+
+struct Tree {
+    storage: Arc<Storage>,
+    current: RwLock<Arc<Manifest>>,
+    /// Fair, so that a batch waits for one step of each kind of compaction at most.
+    writer: FairMutex<Writer>,
+    /// The first failure of a write or of a merge. Nothing is changed on disk after it.
+    failure: OnceLock<StoreError>,
+}
+
+struct Writer {
+    file_set: FileSet,
+    /// The manifest on disk. Holding it keeps its files.
+    saved: Arc<Manifest>,
+    unsaved_steps: u32,
+    /// The id of this opening of the tables, until its first batch records it.
+    incarnation: Option<u64>,
+}
+
+impl LsmTables {
+    /// Opens or creates the tree in a directory that the caller has locked.
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        options: &TablesOptions,
+        on_corruption: OnCorruption,
+    ) -> Result<Self, StoreError> {
+        let storage = Storage::new(Arc::clone(&disk), options, on_corruption);
+        let tree = Arc::new(Tree::open(storage, options.file_bytes)?);
+        if disk.execution_mode() != ExecutionMode::Threads {
+            return Ok(Self { tree, merger: None });
+        }
+        let (wake, woken) = sync_channel(1);
+        let merged = Arc::clone(&tree);
+        let thread = disk
+            .spawn("tables-compact", Box::new(move || merged.merge_until_closed(&woken)))
+            .map_err(|error| StoreError::io("the tables' compaction thread", error))?;
+        Ok(Self { tree, merger: Some(Merger { wake, thread }) })
+    }
+
+    fn checkpoint_now(&self, ranges: Vec<KeyRange>) -> Checkpoint {
+        Checkpoint {
+            storage: Arc::clone(&self.tree.storage),
+            manifest: self.tree.current(),
+            ranges,
+        }
+    }
+}
+
+impl Drop for LsmTables {
+    fn drop(&mut self) {
+        if let Some(Merger { wake, thread }) = self.merger.take() {
+            drop(wake);
+            thread.join();
+        }
+    }
+}
+
+impl Tree {
+    fn open(storage: Storage, file_bytes: u64) -> Result<Self, StoreError> {
+        let names = storage.disk.list().map_err(|error| storage.io_error("list", "", &error))?;
+        if !names.iter().any(|name| name == MANIFEST_FILE || parse_file_name(name).is_some()) {
+            Manifest::default().save(&storage)?;
+        }
+        let saved = Arc::new(Manifest::load(&storage)?);
+        // The last process may have been killed between renaming this manifest and syncing that.
+        storage.sync_dir()?;
+        let mut file_set = FileSet::new(&storage, &names, &saved, file_bytes)?;
+        file_set.remove_unused(&storage)?;
+        let mut incarnation = [0; 8];
+        SystemEntropy.fill(&mut incarnation);
+        let incarnation = Some(u64::from_be_bytes(incarnation));
+        Ok(Self {
+            storage: Arc::new(storage),
+            current: RwLock::new(Arc::clone(&saved)),
+            writer: FairMutex::new(Writer { file_set, saved, unsaved_steps: 0, incarnation }),
+            failure: OnceLock::new(),
+        })
+    }
+
+    fn current(&self) -> Arc<Manifest> {
+        Arc::clone(&self.current.read())
+    }
+
+    fn check_not_failed(&self) -> Result<(), StoreError> {
+        self.failure.get().map_or(Ok(()), |failure| Err(failure.to_poisoned()))
+    }
+
+    fn record_failure(&self, error: &StoreError) {
+        self.failure.get_or_init(|| error.clone());
+    }
+
+    fn lock_writer(&self) -> Result<FairMutexGuard<'_, Writer>, StoreError> {
+        let writer = self.writer.lock();
+        self.check_not_failed()?;
+        Ok(writer)
+    }
+
+    /// Makes `manifest` durable and current, and removes the files that are no longer in use.
+    fn commit(&self, writer: &mut Writer, manifest: Arc<Manifest>) -> Result<(), StoreError> {
+        if !Arc::ptr_eq(&manifest, &writer.saved) {
+            manifest.save(&self.storage).inspect_err(|error| self.record_failure(error))?;
+            *self.current.write() = Arc::clone(&manifest);
+            writer.saved = manifest;
+            writer.unsaved_steps = 0;
+        }
+        writer.file_set.remove_unused(&self.storage)
+    }
+
+    fn write(&self, changes: &[RowChange]) -> Result<(), StoreError> {
+        // Bounded, because the oldest runs may take an hour to merge.
+        for _ in RUNS_MAX..self.current().runs.len() {
+            self.compaction_step(compaction::merge_step)?;
+        }
+        let mut writer = self.lock_writer()?;
+        let mut next =
+            ingest::ingest(&self.storage, &mut writer.file_set, &self.current(), changes)?;
+        next.incarnations.extend(writer.incarnation.take().map(|id| (next.generation, id)));
+        if next.incarnations.len() > INCARNATIONS_MAX {
+            next.incarnations.pop_first();
+        }
+        self.commit(&mut writer, Arc::new(next))
+    }
+
+    /// Runs `step`, and returns whether it found work. If not, all earlier steps are durable.
+    fn compaction_step(
+        &self,
+        step: impl FnOnce(&Storage, &mut FileSet, &Manifest) -> Result<Option<Manifest>, StoreError>,
+    ) -> Result<bool, StoreError> {
+        let mut writer = self.lock_writer()?;
+        let next = step(&self.storage, &mut writer.file_set, &self.current());
+        let next = next.inspect_err(|_| {
+            // Returns the space of a partial file. The step's error is the one to report.
+            let _ = writer.file_set.remove_unused(&self.storage);
+        })?;
+        let has_worked = next.is_some();
+        if let Some(next) = next {
+            // The rows are the same, so readers need not wait until this is durable.
+            *self.current.write() = Arc::new(next);
+            writer.unsaved_steps += 1;
+        }
+        if !has_worked || writer.unsaved_steps >= UNSAVED_STEPS_MAX || self.is_space_low() {
+            self.commit(&mut writer, self.current())?;
+        }
+        Ok(has_worked)
+    }
+
+    fn is_space_low(&self) -> bool {
+        self.storage.disk.space().is_some_and(DiskSpace::is_low)
+    }
+
+    fn merge_until_closed(&self, woken: &Receiver<()>) {
+        let step = |storage: &Storage, file_set: &mut FileSet, current: &Manifest| {
+            // While a long read keeps the inputs, a merge could fill the disk.
+            let keeps_old_files = file_set.ids().len() > current.files().count();
+            if keeps_old_files && self.is_space_low() {
+                return Ok(None);
+            }
+            compaction::merge_step(storage, file_set, current)
+        };
+        let mut pause = IDLE_INTERVAL;
+        while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
+            pause = match self.compaction_step(step) {
+                Ok(true) => Duration::ZERO,
+                Ok(false) | Err(StoreError::Full { .. }) => IDLE_INTERVAL,
+                Err(error) => {
+                    tracing::error!(%error, "cannot compact the tables");
+                    return self.record_failure(&error);
+                }
+            };
+        }
+    }
+
+    /// Waits until the files that are not in the manifest now have left the disk.
+    fn wait_for_old_files(&self) -> Result<(), StoreError> {
+        let mut writer = self.lock_writer()?;
+        self.commit(&mut writer, self.current())?;
+        let listed: BTreeSet<FileId> = writer.saved.files().map(|file| file.sst.id()).collect();
+        let old: Vec<FileId> = writer.file_set.ids().filter(|id| !listed.contains(id)).collect();
+        for _ in 0..READER_CHECKS_MAX {
+            if !old.iter().any(|id| writer.file_set.contains(*id)) {
+                return self.storage.sync_dir().inspect_err(|error| self.record_failure(error));
+            }
+            drop(writer);
+            self.storage.disk.sleep(READER_CHECK_INTERVAL);
+            writer = self.lock_writer()?;
+            writer.file_set.remove_unused(&self.storage)?;
+        }
+        let message = "cannot delete the old files: a backup or snapshot transfer still reads them";
+        Err(StoreError::Engine { engine: Engine::Lsm.name(), message: message.to_owned() })
+    }
+}
+
+/// Returns the runs that may have keys in `range`.
+fn runs_to_scan<'a>(
+    storage: &Storage,
+    runs: &'a [Run],
+    range: &KeyRange,
+) -> Result<Vec<&'a Run>, StoreError> {
+    let covers_range = |prefix: &&[u8]| {
+        range.end.starts_with(prefix) || range.end == KeyRange::with_prefix(prefix).end
+    };
+    let Some(prefix) = storage.layout.prefix(&range.start).filter(covers_range).map(KeyHash::new)
+    else {
+        return Ok(runs.iter().collect());
+    };
+    let mut found = Vec::new();
+    for run in runs {
+        if RunLookup::new(storage, run, Caching::Cached).may_have_prefix(&range.start, prefix)? {
+            found.push(run);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the last change of each key, in key order. The write buffer's batches are like that
+/// already.
+fn sorted_changes(batch: Batch) -> Vec<RowChange> {
+    let mut changes = batch.into_changes();
+    if !changes.is_sorted_by(|one, next| one.key < next.key) {
+        // Reversed, so that the stable sort and the deduplication keep the last change.
+        changes.reverse();
+        changes.sort_by(|one, other| one.key.cmp(&other.key));
+        changes.dedup_by(|earlier, later| earlier.key == later.key);
+    }
+    changes
+}
+
+impl Tables for LsmTables {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        lookup::get(&self.tree.storage, &self.tree.current().runs, key)
+    }
+
+    fn scan(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        rows_max: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        let storage = &self.tree.storage;
+        let manifest = self.tree.current();
+        let runs = runs_to_scan(storage, &manifest.runs, &range)?;
+        let spec = ScanSpec { range, direction, after: 0, caching: Caching::Cached };
+        let mut scan = MergedScan::new(runs, &spec);
+        let mut rows = Vec::new();
+        while rows.len() < rows_max
+            && let Some(entry) = scan.next(storage)?
+        {
+            if let Some(value) = entry.value {
+                rows.push((Bytes::copy_from_slice(entry.key), Bytes::copy_from_slice(value)));
+            }
+        }
+        Ok(rows)
+    }
+
+    fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        assert_bounds(&batch);
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let written = self.tree.write(&sorted_changes(batch));
+        written.inspect_err(|error| self.tree.record_failure(error))?;
+        if let Some(merger) = &self.merger {
+            // A full channel means that the thread has yet to see an earlier wake-up.
+            let _ = merger.wake.try_send(());
+        }
+        Ok(())
+    }
+
+    /// Every write was durable when it returned.
+    fn flush(&self) -> Result<(), StoreError> {
+        self.tree.check_not_failed()
+    }
+
+    fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
+        Ok(self.checkpoint_now(vec![range]).into_rows())
+    }
+
+    fn checkpoint(&self, ranges: &[KeyRange]) -> Option<PendingCheckpoint> {
+        let (sender, pending) = PendingCheckpoint::channel();
+        sender.send(self.checkpoint_now(ranges.to_vec())).ok()?;
+        Some(pending)
+    }
+
+    fn garbage_stats(&self) -> GarbageStats {
+        let file_bytes = self.tree.current().runs.iter().map(Run::file_bytes).sum();
+        GarbageStats { file_bytes, ..GarbageStats::default() }
+    }
+
+    fn compact(&self) -> Result<(), StoreError> {
+        let next_file = self.tree.lock_writer()?.file_set.next_id;
+        let scope = CleaningScope { generation: self.tree.current().generation, next_file };
+        let step = |storage: &Storage, file_set: &mut FileSet, current: &Manifest| {
+            compaction::clean_step(storage, file_set, current, scope)
+        };
+        while self.tree.compaction_step(step)? {
+            if self.tree.is_space_low() {
+                self.tree.wait_for_old_files()?;
+            }
+        }
+        self.tree.wait_for_old_files()
+    }
+}
+
+#[cfg(test)]
+mod tests;

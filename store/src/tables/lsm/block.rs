@@ -1,0 +1,235 @@
+//! A block: a few KiB of sorted entries, the unit of compression, encryption and caching.
+//!
+//! Its parts are compressed apart, because they have little in common:
+//!
+//! ```text
+//! zstd(for each entry: its header, then the bytes of its key that differ from the previous key)
+//! zstd(the values, without their random suffixes)
+//! the random suffixes
+//! ```
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
+
+use crate::tables::{RowChange, VALUE_BYTES_MAX};
+
+/// The fastest zstd level that codes the entropy, which is most of the gain on short texts.
+const COMPRESSION_LEVEL: i32 = 1;
+
+/// The number of a batch that was written to the engine, counted from 1.
+pub(super) type Generation = u64;
+
+/// One version of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entry<'a> {
+    pub(super) key: &'a [u8],
+    /// `None` is a tombstone: it hides the row's older versions.
+    pub(super) value: Option<&'a [u8]>,
+    /// When this version was written.
+    pub(super) written: Generation,
+    /// When content of the row was last erased, or 0.
+    pub(super) erased: Generation,
+}
+
+impl Entry<'_> {
+    pub(super) fn to_change(self) -> RowChange {
+        RowChange {
+            key: Bytes::copy_from_slice(self.key),
+            value: self.value.map(Bytes::copy_from_slice),
+        }
+    }
+
+    pub(super) fn byte_len(&self) -> u64 {
+        (self.key.len() + self.value.map_or(0, <[u8]>::len)) as u64
+    }
+}
+
+/// Stored in postcard, where a number is a varint.
+#[derive(Serialize, Deserialize)]
+struct EntryHeader {
+    is_tombstone: bool,
+    erased: Generation,
+    random_len: usize,
+    shared_key_len: usize,
+    own_key_len: usize,
+    written: Generation,
+    compressible_len: usize,
+}
+
+/// Collects entries in ascending order of their keys.
+#[derive(Default)]
+pub(super) struct BlockBuilder {
+    keys: Vec<u8>,
+    values: Vec<u8>,
+    random: Vec<u8>,
+    last_key: Vec<u8>,
+    newest: Generation,
+}
+
+/// An encoded block, and what an index says of it.
+pub(super) struct EncodedBlock {
+    pub(super) bytes: Vec<u8>,
+    pub(super) last_key: Vec<u8>,
+    pub(super) newest: Generation,
+}
+
+impl BlockBuilder {
+    /// Adds an entry whose value ends with up to `random_len` random bytes.
+    pub(super) fn add(&mut self, entry: Entry<'_>, random_len: usize) {
+        let value = entry.value.unwrap_or_default();
+        let (compressible, random) = value.split_at(value.len().saturating_sub(random_len));
+        let shared = self.last_key.iter().zip(entry.key).take_while(|(one, other)| one == other);
+        let shared_key_len = shared.count();
+        let own_key = &entry.key[shared_key_len..];
+        let header = EntryHeader {
+            is_tombstone: entry.value.is_none(),
+            erased: entry.erased,
+            random_len: random.len(),
+            shared_key_len,
+            own_key_len: own_key.len(),
+            written: entry.written,
+            compressible_len: compressible.len(),
+        };
+        let mut buffer = [0; 64];
+        let header = postcard::to_slice(&header, &mut buffer).expect("six varints and a byte fit");
+        self.keys.extend_from_slice(header);
+        self.keys.extend_from_slice(own_key);
+        self.values.extend_from_slice(compressible);
+        self.random.extend_from_slice(random);
+        self.last_key.truncate(shared_key_len);
+        self.last_key.extend_from_slice(own_key);
+        self.newest = self.newest.max(entry.written);
+    }
+
+    /// Returns the size before compression.
+    pub(super) fn byte_len(&self) -> usize {
+        self.keys.len() + self.values.len() + self.random.len()
+    }
+
+    /// Encodes the entries, if there are any, and starts a new block.
+    pub(super) fn finish(&mut self) -> Option<EncodedBlock> {
+        if self.keys.is_empty() {
+            return None;
+        }
+        let bytes = [&compress(&self.keys)[..], &compress(&self.values), &self.random].concat();
+        self.keys.clear();
+        self.values.clear();
+        self.random.clear();
+        let last_key = std::mem::take(&mut self.last_key);
+        Some(EncodedBlock { bytes, last_key, newest: std::mem::take(&mut self.newest) })
+    }
+}
+
+fn compress(plain: &[u8]) -> Vec<u8> {
+    thread_local! {
+        static COMPRESSOR: RefCell<Compressor<'static>> =
+            RefCell::new(Compressor::new(COMPRESSION_LEVEL).expect("a valid level"));
+    }
+    let compressed = COMPRESSOR.with_borrow_mut(|compressor| compressor.compress(plain));
+    compressed.expect("the buffer has the size that zstd asks for")
+}
+
+/// Takes one zstd frame off the front of `input`.
+fn decompress(input: &mut &[u8]) -> Option<Vec<u8>> {
+    thread_local! {
+        static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
+    }
+    let frame = input.split_off(..find_frame_compressed_size(input).ok()?)?;
+    let size = get_frame_content_size(frame).ok()??;
+    let size = usize::try_from(size).ok().filter(|size| *size <= 2 * VALUE_BYTES_MAX)?;
+    DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.decompress(frame, size).ok())
+}
+
+/// A decoded block.
+pub(super) struct Block {
+    /// Each entry's key, followed by its value.
+    bytes: Vec<u8>,
+    entries: Vec<EntryOffsets>,
+}
+
+struct EntryOffsets {
+    key: u32,
+    value: u32,
+    end: u32,
+    is_tombstone: bool,
+    written: Generation,
+    erased: Generation,
+}
+
+impl EntryOffsets {
+    fn key_range(&self) -> Range<usize> {
+        self.key as usize..self.value as usize
+    }
+}
+
+impl Block {
+    /// Returns `None` if `encoded` is not a block.
+    pub(super) fn decode(mut encoded: &[u8]) -> Option<Self> {
+        let mut keys = &decompress(&mut encoded)?[..];
+        let mut values = &decompress(&mut encoded)?[..];
+        let mut random = encoded;
+        let mut bytes = Vec::with_capacity(2 * keys.len() + values.len() + random.len());
+        let mut entries: Vec<EntryOffsets> = Vec::with_capacity(keys.len() / 12);
+        while !keys.is_empty() {
+            let header: EntryHeader;
+            (header, keys) = postcard::take_from_bytes(keys).ok()?;
+            let previous = entries.last().map_or(0..0, EntryOffsets::key_range);
+            if header.shared_key_len > previous.len() {
+                return None;
+            }
+            let key = u32::try_from(bytes.len()).ok()?;
+            bytes.extend_from_within(previous.start..previous.start + header.shared_key_len);
+            bytes.extend_from_slice(keys.split_off(..header.own_key_len)?);
+            let value = u32::try_from(bytes.len()).ok()?;
+            bytes.extend_from_slice(values.split_off(..header.compressible_len)?);
+            bytes.extend_from_slice(random.split_off(..header.random_len)?);
+            let end = u32::try_from(bytes.len()).ok()?;
+            let EntryHeader { is_tombstone, written, erased, .. } = header;
+            entries.push(EntryOffsets { key, value, end, is_tombstone, written, erased });
+        }
+        (!entries.is_empty()).then_some(Self { bytes, entries })
+    }
+
+    /// Returns the number of entries, at least 1.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes.capacity() + self.entries.capacity() * size_of::<EntryOffsets>()
+    }
+
+    pub(super) fn key(&self, position: usize) -> &[u8] {
+        &self.bytes[self.entries[position].key_range()]
+    }
+
+    pub(super) fn last_key(&self) -> &[u8] {
+        self.key(self.len() - 1)
+    }
+
+    pub(super) fn entry(&self, position: usize) -> Entry<'_> {
+        let offsets = &self.entries[position];
+        let value = &self.bytes[offsets.value as usize..offsets.end as usize];
+        Entry {
+            key: &self.bytes[offsets.key_range()],
+            value: if offsets.is_tombstone { None } else { Some(value) },
+            written: offsets.written,
+            erased: offsets.erased,
+        }
+    }
+
+    /// Returns the position of the first entry whose key is not less than `key`.
+    pub(super) fn lower_bound(&self, key: &[u8]) -> usize {
+        self.entries.partition_point(|offsets| &self.bytes[offsets.key_range()] < key)
+    }
+
+    /// Like [`Self::lower_bound`], but returns the last position if all keys are less.
+    pub(super) fn nearest(&self, key: &[u8]) -> usize {
+        self.lower_bound(key).min(self.len() - 1)
+    }
+}

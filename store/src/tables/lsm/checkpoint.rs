@@ -1,0 +1,261 @@
+//! Long reads of one state of the tables: all rows, their summaries, or what has changed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::block::Generation;
+use super::lookup;
+use super::manifest::{Manifest, Run};
+use super::scan::{MergedScan, ScanSpec};
+use super::storage::Storage;
+use crate::StoreError;
+use crate::tables::{KeyRange, Partition, Row, RowChange, RowSummary, RowView};
+
+/// A [`Checkpoint`] whose rows may still be on their way from the write buffer to the disk.
+pub struct PendingCheckpoint(Receiver<Checkpoint>);
+
+impl PendingCheckpoint {
+    pub(in crate::tables) fn channel() -> (Sender<Checkpoint>, Self) {
+        let (sender, receiver) = channel();
+        (sender, Self(receiver))
+    }
+
+    /// Blocks until the rows are on disk.
+    ///
+    /// # Errors
+    /// [`StoreError::Closed`] if the tables have failed or were closed before that.
+    pub fn wait(self) -> Result<Checkpoint, StoreError> {
+        self.0.recv().or(Err(StoreError::Closed))
+    }
+}
+
+/// Identifies a state of one node's tables. It stays valid across restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointId {
+    /// A random number that tells these tables from others, and from a restored copy of them.
+    pub incarnation: u64,
+    /// The number of batches that the engine had written.
+    pub generation: u64,
+}
+
+/// A durable state of some key ranges. It keeps all files of that state on disk, so turn it into
+/// [rows](Self::into_rows) or [changes](Self::into_changes) soon: those release what they have read.
+#[derive(Clone)]
+pub struct Checkpoint {
+    pub(super) storage: Arc<Storage>,
+    pub(super) manifest: Arc<Manifest>,
+    pub(super) ranges: Vec<KeyRange>,
+}
+
+impl Checkpoint {
+    /// Returns the id from which a later checkpoint can list the changes.
+    pub fn id(&self) -> CheckpointId {
+        let generation = self.manifest.generation;
+        CheckpointId {
+            incarnation: self.manifest.incarnation_of(generation).unwrap_or(0),
+            generation,
+        }
+    }
+
+    /// Returns whether `id` names this state or an earlier one of the same tables.
+    pub fn descends_from(&self, id: CheckpointId) -> bool {
+        id.generation <= self.manifest.generation
+            && self.manifest.incarnation_of(id.generation) == Some(id.incarnation)
+    }
+
+    /// Returns the summary of each partition that has rows, in key order. Reads nothing.
+    pub fn summaries(&self) -> Vec<(Partition, RowSummary)> {
+        self.ranges
+            .iter()
+            .flat_map(|range| self.manifest.partitions_in(&self.storage.layout, range))
+            .filter(|(_, state)| state.summary.rows > 0)
+            .map(|(partition, state)| (*partition, state.summary))
+            .collect()
+    }
+
+    /// Returns the value of `key`, if any.
+    ///
+    /// # Errors
+    /// If the disk fails or the files are corrupt.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        lookup::get(&self.storage, &self.manifest.runs, key)
+    }
+
+    /// Returns all that the files hold, decrypted, including replaced values and tombstones. It is
+    /// meant for checking erasure on small tables.
+    ///
+    /// # Errors
+    /// If the disk fails or the files are corrupt.
+    pub fn stored_versions(&self) -> Result<Vec<RowChange>, StoreError> {
+        let mut versions = Vec::new();
+        for file in self.manifest.files() {
+            let run = Run { files: vec![file.clone()], ..Run::default() };
+            let mut scan = MergedScan::new([&run], &ScanSpec::sequential(KeyRange::all()));
+            while let Some(entry) = scan.next(&self.storage)? {
+                versions.push(entry.to_change());
+            }
+        }
+        Ok(versions)
+    }
+
+    /// Returns all rows. The view fails if they do not add up to their summaries.
+    pub fn into_rows(self) -> Box<dyn RowView> {
+        let parts = self.ranges.iter().map(|range| self.part(range.clone(), None)).collect();
+        Box::new(AllRows(Changes { storage: self.storage, parts }))
+    }
+
+    /// Returns what turns the rows at `since` into the rows of this checkpoint, reading only the
+    /// blocks with changes. Unless it [descends from](Self::descends_from) `since`, that is a
+    /// [`Change::Reset`] and all rows of each range.
+    pub fn into_changes(self, since: CheckpointId) -> Changes {
+        let mut parts = VecDeque::new();
+        for range in &self.ranges {
+            let mut start = range.start.clone();
+            for reset in self.ranges_to_reset(range, since) {
+                let before = KeyRange::new(start, reset.start.clone());
+                parts.push_back(self.part(before, Some(since.generation)));
+                start = reset.end.clone();
+                parts.push_back(self.part(reset, None));
+            }
+            parts.push_back(
+                self.part(KeyRange::new(start, range.end.clone()), Some(since.generation)),
+            );
+        }
+        Changes { storage: self.storage, parts }
+    }
+
+    /// Returns the parts of `range` whose deletions after `since` are not all known.
+    fn ranges_to_reset(&self, range: &KeyRange, since: CheckpointId) -> Vec<KeyRange> {
+        if !self.descends_from(since) {
+            return vec![range.clone()];
+        }
+        let mut resets: Vec<KeyRange> = Vec::new();
+        let mut follows_reset = false;
+        for (partition, state) in self.manifest.partitions_in(&self.storage.layout, range) {
+            let is_reset = state.tombstone_horizon > since.generation;
+            match resets.last_mut() {
+                Some(last) if is_reset && follows_reset => last.end = partition.range().end,
+                _ if is_reset => resets.push(partition.range()),
+                _ => {}
+            }
+            follows_reset = is_reset;
+        }
+        resets
+    }
+
+    fn part(&self, range: KeyRange, since: Option<Generation>) -> Part {
+        let spec = ScanSpec { after: since.unwrap_or(0), ..ScanSpec::sequential(range.clone()) };
+        let scan = MergedScan::new(&self.manifest.runs, &spec).into_owned();
+        if let Some(since) = since {
+            return Part::Changed { scan, since };
+        }
+        let partitions = self.manifest.partitions_in(&self.storage.layout, &range);
+        let unread = partitions.map(|(partition, state)| (*partition, state.summary)).collect();
+        Part::Whole { reset: Some(range), rows: VerifiedScan { scan, unread } }
+    }
+}
+
+/// One difference between two checkpoints.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// All earlier rows in the range are void, and may hold erased content. Its current rows follow.
+    Reset(KeyRange),
+    /// A row was written or deleted.
+    Row {
+        /// Its key and current value.
+        row: RowChange,
+        /// Whether earlier values of the row hold erased content, so that their copies must go too.
+        erases: bool,
+    },
+}
+
+/// The differences between two checkpoints, in ascending key order.
+pub struct Changes {
+    storage: Arc<Storage>,
+    parts: VecDeque<Part>,
+}
+
+enum Part {
+    Changed { scan: MergedScan<'static>, since: Generation },
+    Whole { reset: Option<KeyRange>, rows: VerifiedScan },
+}
+
+impl Changes {
+    /// Returns the next change, or `None` at the end. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the disk fails or the files are corrupt.
+    pub fn next_change(&mut self) -> Result<Option<Change>, StoreError> {
+        while let Some(part) = self.parts.front_mut() {
+            let change = match part {
+                Part::Changed { scan, since } => scan.next(&self.storage)?.map(|entry| {
+                    Change::Row { row: entry.to_change(), erases: entry.erased > *since }
+                }),
+                Part::Whole { reset: reset @ Some(_), .. } => reset.take().map(Change::Reset),
+                Part::Whole { rows, .. } => rows.next(&self.storage)?.map(|(key, value)| {
+                    Change::Row { row: RowChange { key, value: Some(value) }, erases: false }
+                }),
+            };
+            if change.is_some() {
+                return Ok(change);
+            }
+            self.parts.pop_front();
+        }
+        Ok(None)
+    }
+}
+
+struct AllRows(Changes);
+
+impl RowView for AllRows {
+    fn next(&mut self) -> Result<Option<Row>, StoreError> {
+        while let Some(change) = self.0.next_change()? {
+            if let Change::Row { row: RowChange { key, value: Some(value) }, .. } = change {
+                return Ok(Some((key, value)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Reads all rows of a range, and checks each whole partition against its summary. Block checksums
+/// find what the disk has changed; this also finds a row that a merge has dropped or altered.
+struct VerifiedScan {
+    scan: MergedScan<'static>,
+    /// The summary of the rows that are still to come in each partition.
+    unread: VecDeque<(Partition, RowSummary)>,
+}
+
+impl VerifiedScan {
+    fn next(&mut self, storage: &Storage) -> Result<Option<Row>, StoreError> {
+        let row = loop {
+            let Some(entry) = self.scan.next(storage)? else { break None };
+            if let Some(value) = entry.value {
+                break Some((Bytes::copy_from_slice(entry.key), Bytes::copy_from_slice(value)));
+            }
+        };
+        while let Some((partition, unread)) = self.unread.front_mut() {
+            if let Some((key, value)) = &row {
+                if key.starts_with(partition.prefix()) {
+                    *unread -= RowSummary::of_row(key, value);
+                    break;
+                }
+                if &key[..] < partition.prefix() {
+                    break;
+                }
+            }
+            if *unread != RowSummary::default() {
+                let prefix = partition.prefix();
+                let detail =
+                    format!("a row with the key prefix {prefix:02x?} is missing or altered");
+                return Err(storage.corrupt("", 0, detail));
+            }
+            self.unread.pop_front();
+        }
+        Ok(row)
+    }
+}

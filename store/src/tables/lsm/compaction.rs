@@ -1,0 +1,162 @@
+//! The two ways in which entries are rewritten: merging runs, and cleaning one file.
+//!
+//! Both write at most one file in a step, and leave out every entry that a newer run replaces. So a
+//! new file holds no erased content.
+
+use std::ops::Range;
+
+use super::block::Generation;
+use super::filter::KeyHash;
+use super::lookup::{RunLookup, find_newest};
+use super::manifest::{Manifest, Run, RunFile};
+use super::output::{FileSet, RunWriter};
+use super::scan::{MergedScan, ScanSpec};
+use super::storage::{FileId, Storage};
+use crate::StoreError;
+use crate::tables::{KeyRange, successor_key};
+
+/// A run is merged with all newer ones when they are this many times its size (size-tiered
+/// compaction). Each time the data triples, a lookup has one more run to check, and a row is
+/// rewritten at most once more.
+const SIZE_RATIO: u64 = 2;
+/// A run counts as at least a file divided by this, so that tiny runs do not form tiers of their own.
+const RUN_SIZE_MIN_DIVISOR: u64 = 32;
+/// A step of a merge ends after reading this many files' worth, even if most entries were dropped.
+const STEP_INPUT_FILES_MAX: u64 = 4;
+
+/// Returns how many of the newest runs are due to be merged.
+fn runs_to_merge(runs: &[Run], run_bytes_min: u64) -> Option<usize> {
+    let mut newer_bytes = 0;
+    let mut count = None;
+    for (position, run) in runs.iter().take_while(|run| run.merge_inputs == 0).enumerate() {
+        let bytes = run.file_bytes().max(run_bytes_min);
+        if newer_bytes >= SIZE_RATIO * bytes {
+            count = Some(position + 1);
+        }
+        newer_bytes += bytes;
+    }
+    count
+}
+
+/// Advances the merge of the newest runs, so that a long merge does not hold up the short ones.
+/// Returns the next manifest, or `None` if there is nothing to merge.
+pub(super) fn merge_step(
+    storage: &Storage,
+    file_set: &mut FileSet,
+    current: &Manifest,
+) -> Result<Option<Manifest>, StoreError> {
+    let mut next = current.clone();
+    let run_bytes_min = file_set.target_bytes / RUN_SIZE_MIN_DIVISOR;
+    if let Some(merge_inputs) = runs_to_merge(&next.runs, run_bytes_min) {
+        next.runs.insert(0, Run { merge_inputs, ..Run::default() });
+    }
+    let Some(output) = next.runs.iter().position(|run| run.merge_inputs > 0) else {
+        return Ok(None);
+    };
+    let inputs = output + 1..output + 1 + next.runs[output].merge_inputs;
+    let copied = copy_live_entries(storage, file_set, &next, inputs.clone(), KeyRange::all())?;
+    next.runs[output].files.extend(copied.files);
+    match copied.next_key {
+        Some(next_key) => {
+            for input in &mut next.runs[inputs] {
+                input.files.drain(..input.lower_bound(&next_key));
+                input.start.clone_from(&next_key);
+            }
+        }
+        None => {
+            next.runs.drain(inputs);
+            next.runs[output].merge_inputs = 0;
+        }
+    }
+    Ok(Some(next))
+}
+
+/// What existed when a cleaning began. Later garbage is left to the next one, so that it ends.
+#[derive(Clone, Copy)]
+pub(super) struct CleaningScope {
+    pub(super) generation: Generation,
+    pub(super) next_file: FileId,
+}
+
+impl CleaningScope {
+    fn includes(&self, RunFile { sst, garbage }: &RunFile) -> bool {
+        let is_mostly_dead = 2 * garbage.dead_bytes > sst.entry_bytes;
+        garbage.erased_since.is_some_and(|since| since <= self.generation)
+            || (is_mostly_dead && sst.id() < self.next_file)
+    }
+}
+
+/// Rewrites one file that holds erased content or is mostly dead. Returns the next manifest, or
+/// `None` if there is no such file.
+pub(super) fn clean_step(
+    storage: &Storage,
+    file_set: &mut FileSet,
+    current: &Manifest,
+    scope: CleaningScope,
+) -> Result<Option<Manifest>, StoreError> {
+    // Oldest first: a tombstone can go only after the versions that it hides.
+    let found = current.runs.iter().enumerate().rev().find_map(|(position, run)| {
+        Some((position, run.files.iter().position(|file| scope.includes(file))?))
+    });
+    let Some((run, file)) = found else { return Ok(None) };
+    let sst = &current.runs[run].files[file].sst;
+    let mut replacements = Vec::new();
+    let mut next_key = Some(sst.first_key.clone());
+    // More than one pass is needed only if files were larger when this one was written.
+    while let Some(start) = next_key {
+        let keys = KeyRange::new(start, successor_key(&sst.last_key));
+        let copied = copy_live_entries(storage, file_set, current, run..run + 1, keys)?;
+        replacements.extend(copied.files);
+        next_key = copied.next_key;
+    }
+    for RunFile { garbage, .. } in &mut replacements {
+        // Its tombstones are still needed, and would be at the next cleaning too.
+        garbage.tombstone_bytes += std::mem::take(&mut garbage.dead_bytes);
+    }
+    let mut next = current.clone();
+    next.runs[run].files.splice(file..=file, replacements);
+    Ok(Some(next))
+}
+
+struct Copied {
+    files: Vec<RunFile>,
+    /// The first key that is left for the next step.
+    next_key: Option<Vec<u8>>,
+}
+
+/// Copies the entries of the runs `inputs` that are still needed, until one file is full.
+fn copy_live_entries(
+    storage: &Storage,
+    file_set: &mut FileSet,
+    manifest: &Manifest,
+    inputs: Range<usize>,
+    keys: KeyRange,
+) -> Result<Copied, StoreError> {
+    let mut newer = RunLookup::for_batch(storage, &manifest.runs[..inputs.start]);
+    let mut older = RunLookup::for_batch(storage, &manifest.runs[inputs.end..]);
+    let mut scan = MergedScan::new(&manifest.runs[inputs], &ScanSpec::sequential(keys));
+    let mut input_bytes_left = STEP_INPUT_FILES_MAX * file_set.target_bytes;
+    let mut output = RunWriter::new(storage, file_set);
+    while let Some(entry) = scan.next(storage)? {
+        if output.is_file_full() || input_bytes_left == 0 {
+            return Ok(Copied { files: output.finish()?, next_key: Some(entry.key.to_vec()) });
+        }
+        input_bytes_left = input_bytes_left.saturating_sub(entry.byte_len());
+        let hash = KeyHash::new(entry.key);
+        if find_newest(&mut newer, entry.key, hash)?.is_some() {
+            continue;
+        }
+        let is_old_tombstone = entry.value.is_none()
+            && manifest
+                .partitions
+                .get(&storage.layout.partition(entry.key))
+                .is_some_and(|partition| entry.written <= partition.tombstone_horizon);
+        if !is_old_tombstone {
+            output.add(entry, hash)?;
+        } else if find_newest(&mut older, entry.key, hash)?.is_some() {
+            output.add(entry, hash)?;
+            output.count_as_dead(entry);
+        }
+    }
+    Ok(Copied { files: output.finish()?, next_key: None })
+}

@@ -1,0 +1,136 @@
+//! Writes a batch as a new run.
+//!
+//! Each key is looked up first. For a new key that costs a few filter probes. For a known one it
+//! yields the value that is replaced, and so keeps the summaries and each file's garbage current.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::block::Entry;
+use super::filter::KeyHash;
+use super::lookup::{Found, RunLookup, find_newest};
+use super::manifest::{Manifest, PartitionState, Run, RunFile};
+use super::output::{FileSet, RunWriter};
+use super::storage::Storage;
+use crate::StoreError;
+use crate::tables::{Overwrite, Partition, RowChange, RowLayout, RowSummary};
+
+/// Writes `changes`, whose keys are strictly ascending. Returns the manifest that includes them.
+pub(super) fn ingest(
+    storage: &Storage,
+    file_set: &mut FileSet,
+    current: &Manifest,
+    changes: &[RowChange],
+) -> Result<Manifest, StoreError> {
+    let layout = &storage.layout;
+    let mut next = current.clone();
+    next.generation += 1;
+    let mut batch = BatchWriter {
+        layout,
+        generation: next.generation,
+        lookups: RunLookup::for_batch(storage, &current.runs),
+        runs: &mut next.runs,
+        output: RunWriter::new(storage, file_set),
+    };
+    let partitions = Arc::make_mut(&mut next.partitions);
+    let mut new_horizons = BTreeSet::new();
+    let mut rest = changes;
+    while let Some(first) = rest.first() {
+        let partition = layout.partition(&first.key);
+        let state = partitions.entry(partition).or_default();
+        while let [change, later @ ..] = rest
+            && change.key.starts_with(partition.prefix())
+        {
+            batch.write(change, state)?;
+            rest = later;
+        }
+        // From here on, an incremental reader is better off reading the rows that are left.
+        if state.deleted_bytes > state.summary.bytes {
+            state.tombstone_horizon = next.generation;
+        }
+        if state.tombstone_horizon == next.generation {
+            state.deleted_bytes = 0;
+            new_horizons.insert(partition);
+        }
+    }
+    let files = batch.output.finish()?;
+    if !files.is_empty() {
+        next.runs.insert(0, Run { files, ..Run::default() });
+    }
+    count_tombstones_as_dead(layout, &mut next.runs, &new_horizons);
+    Ok(next)
+}
+
+struct BatchWriter<'a> {
+    layout: &'a RowLayout,
+    generation: u64,
+    lookups: Vec<RunLookup<'a>>,
+    /// The next manifest's copy of the runs that `lookups` search.
+    runs: &'a mut [Run],
+    output: RunWriter<'a>,
+}
+
+impl BatchWriter<'_> {
+    fn write(
+        &mut self,
+        change: &RowChange,
+        partition: &mut PartitionState,
+    ) -> Result<(), StoreError> {
+        let key = &change.key[..];
+        let new = change.value.as_deref();
+        let hash = KeyHash::new(key);
+        let previous = find_newest(&mut self.lookups, key, hash)?;
+        let old = previous.as_ref().and_then(|(_, found)| found.entry.value);
+        if old == new {
+            return Ok(());
+        }
+        let mut entry = Entry { key, value: new, written: self.generation, erased: 0 };
+        if let Some((run, Found { file, entry: previous })) = previous {
+            self.runs[run].files[file].garbage.dead_bytes += previous.byte_len();
+            entry.erased = previous.erased;
+        }
+        if let Some(new) = new {
+            partition.summary += RowSummary::of_row(key, new);
+        }
+        if let Some(old) = old {
+            let removed = RowSummary::of_row(key, old);
+            partition.summary -= removed;
+            partition.deleted_bytes += if new.is_none() { removed.bytes } else { 0 };
+            let erases_key = new.is_none() && (self.layout.is_key_private)(key);
+            if erases_key {
+                // Not even the tombstone may stay.
+                partition.tombstone_horizon = self.generation;
+            }
+            if erases_key || (self.layout.erases)(&Overwrite { key, old, new }) {
+                entry.erased = self.generation;
+                self.mark_all_versions_erased(key, hash)?;
+            }
+        }
+        self.output.add(entry, hash)
+    }
+
+    /// Older versions than the replaced one may have the same content.
+    fn mark_all_versions_erased(&mut self, key: &[u8], hash: KeyHash) -> Result<(), StoreError> {
+        for (lookup, run) in self.lookups.iter_mut().zip(&mut *self.runs) {
+            if let Some(found) = lookup.find_stored(key, hash)? {
+                run.files[found.file].garbage.mark_erased(self.generation);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Updates the files that overlap `partitions`, whose tombstones may be dropped from now on.
+fn count_tombstones_as_dead(
+    layout: &RowLayout,
+    runs: &mut [Run],
+    partitions: &BTreeSet<Partition>,
+) {
+    let files = runs.iter_mut().flat_map(|run| &mut run.files);
+    for RunFile { sst, garbage } in files.filter(|file| file.garbage.tombstone_bytes > 0) {
+        let spanned = layout.partition(&sst.first_key)..=layout.partition(&sst.last_key);
+        if partitions.range(spanned).next().is_some() {
+            garbage.dead_bytes += std::mem::take(&mut garbage.tombstone_bytes);
+        }
+    }
+}

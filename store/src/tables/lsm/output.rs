@@ -1,0 +1,121 @@
+//! Creates SST files, and removes those that nothing uses any more.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use super::block::Entry;
+use super::filter::KeyHash;
+use super::manifest::{Garbage, Manifest, RunFile};
+use super::sst::{SstBuilder, SstFile};
+use super::storage::{FileId, Storage, file_name, parse_file_name};
+use crate::StoreError;
+
+/// The SST files in the directory.
+pub(super) struct FileSet {
+    /// A file is in use while a manifest or a scan holds it.
+    files: BTreeMap<FileId, Weak<SstFile>>,
+    pub(super) next_id: FileId,
+    /// A new file ends at this size before compression.
+    pub(super) target_bytes: u64,
+}
+
+impl FileSet {
+    /// Takes stock of a directory that has the files `names`.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if a file of the manifest is missing.
+    pub(super) fn new(
+        storage: &Storage,
+        names: &[String],
+        manifest: &Manifest,
+        target_bytes: u64,
+    ) -> Result<Self, StoreError> {
+        let ids = names.iter().filter_map(|name| parse_file_name(name));
+        let mut files: BTreeMap<_, _> = ids.map(|id| (id, Weak::new())).collect();
+        for RunFile { sst, .. } in manifest.files() {
+            if files.insert(sst.id(), Arc::downgrade(sst)).is_none() {
+                return Err(storage.corrupt(&file_name(sst.id()), 0, "the file is missing"));
+            }
+        }
+        let next_id = files.last_key_value().map_or(1, |(id, _)| id + 1);
+        Ok(Self { files, next_id, target_bytes })
+    }
+
+    pub(super) fn ids(&self) -> impl ExactSizeIterator<Item = FileId> {
+        self.files.keys().copied()
+    }
+
+    pub(super) fn contains(&self, id: FileId) -> bool {
+        self.files.contains_key(&id)
+    }
+
+    pub(super) fn remove_unused(&mut self, storage: &Storage) -> Result<(), StoreError> {
+        let unused = self.files.iter().filter(|(_, file)| file.strong_count() == 0);
+        let unused: Vec<FileId> = unused.map(|(id, _)| *id).collect();
+        storage.remove_files(&unused)?;
+        for id in unused {
+            self.files.remove(&id);
+        }
+        Ok(())
+    }
+}
+
+/// Writes entries, in ascending order of their keys, to as many new files as they need.
+pub(super) struct RunWriter<'a> {
+    storage: &'a Storage,
+    file_set: &'a mut FileSet,
+    builder: Option<SstBuilder<'a>>,
+    garbage: Garbage,
+    written: Vec<RunFile>,
+}
+
+impl<'a> RunWriter<'a> {
+    pub(super) fn new(storage: &'a Storage, file_set: &'a mut FileSet) -> Self {
+        Self { storage, file_set, builder: None, garbage: Garbage::default(), written: Vec::new() }
+    }
+
+    /// Returns whether the next entry would start another file.
+    pub(super) fn is_file_full(&self) -> bool {
+        self.builder.as_ref().is_some_and(|it| it.entry_bytes() >= self.file_set.target_bytes)
+    }
+
+    pub(super) fn add(&mut self, entry: Entry<'_>, hash: KeyHash) -> Result<(), StoreError> {
+        if self.is_file_full() {
+            self.finish_file()?;
+        }
+        let new_file = || SstBuilder::new(self.storage, self.file_set.next_id);
+        self.builder.get_or_insert_with(new_file).add(entry, hash);
+        if entry.value.is_none() {
+            self.garbage.tombstone_bytes += entry.byte_len();
+            if (self.storage.layout.is_key_private)(entry.key) {
+                self.garbage.mark_erased(entry.written);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the tombstone that was added last as dead.
+    pub(super) fn count_as_dead(&mut self, tombstone: Entry<'_>) {
+        self.garbage.tombstone_bytes -= tombstone.byte_len();
+        self.garbage.dead_bytes += tombstone.byte_len();
+    }
+
+    /// Returns the files, which are synced.
+    pub(super) fn finish(mut self) -> Result<Vec<RunFile>, StoreError> {
+        self.finish_file()?;
+        Ok(self.written)
+    }
+
+    fn finish_file(&mut self) -> Result<(), StoreError> {
+        let Some((sst, contents)) = self.builder.take().and_then(SstBuilder::finish) else {
+            return Ok(());
+        };
+        let sst = Arc::new(sst);
+        // First, so that the remains of a failed write are removed too.
+        self.file_set.files.insert(sst.id(), Arc::downgrade(&sst));
+        self.file_set.next_id += 1;
+        self.storage.write_file(&file_name(sst.id()), &contents)?;
+        self.written.push(RunFile { sst, garbage: std::mem::take(&mut self.garbage) });
+        Ok(())
+    }
+}

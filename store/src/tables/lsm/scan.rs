@@ -1,0 +1,173 @@
+//! Range scans: a cursor in each run, and their merge.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::block::{Block, Entry, Generation};
+use super::manifest::Run;
+use super::sst::{Child, SstFile};
+use super::storage::{Caching, Storage};
+use crate::StoreError;
+use crate::tables::{Direction, KeyRange};
+
+/// The length of the path from a file's root, through a section's index, to a data block.
+const DATA_DEPTH: usize = 3;
+
+/// Which entries a scan returns, and how it reads them.
+#[derive(Clone)]
+pub(super) struct ScanSpec {
+    pub(super) range: KeyRange,
+    pub(super) direction: Direction,
+    /// Entries up to this generation are skipped, and blocks that have no others are not read.
+    pub(super) after: Generation,
+    pub(super) caching: Caching,
+}
+
+impl ScanSpec {
+    /// A long scan of all entries in `range`.
+    pub(super) fn sequential(range: KeyRange) -> Self {
+        Self { range, direction: Direction::Ascending, after: 0, caching: Caching::Uncached }
+    }
+}
+
+type Files<'a> = Box<dyn DoubleEndedIterator<Item = Arc<SstFile>> + Send + 'a>;
+
+/// A depth-first walk through the files of one run.
+struct RunCursor<'a> {
+    spec: ScanSpec,
+    later_files: Files<'a>,
+    /// Keeps the file that is being read on disk.
+    file: Option<Arc<SstFile>>,
+    /// The blocks from the root down, each with the positions that are still to be visited.
+    path: Vec<(Arc<Block>, Range<usize>)>,
+    /// The position of the current entry in the last block of `path`.
+    position: usize,
+}
+
+fn step<T>(items: &mut impl DoubleEndedIterator<Item = T>, direction: Direction) -> Option<T> {
+    match direction {
+        Direction::Ascending => items.next(),
+        Direction::Descending => items.next_back(),
+    }
+}
+
+impl RunCursor<'_> {
+    fn key(&self) -> &[u8] {
+        self.path[DATA_DEPTH - 1].0.key(self.position)
+    }
+
+    fn entry(&self) -> Entry<'_> {
+        self.path[DATA_DEPTH - 1].0.entry(self.position)
+    }
+
+    /// Moves to the next entry. Returns false at the end.
+    fn advance(&mut self, storage: &Storage) -> Result<bool, StoreError> {
+        let ScanSpec { direction, after, caching, .. } = self.spec;
+        loop {
+            let depth = self.path.len();
+            let Some((block, positions)) = self.path.last_mut() else {
+                self.file = step(&mut self.later_files, direction);
+                match &self.file {
+                    None => return Ok(false),
+                    Some(file) if file.newest <= after => {}
+                    Some(file) if caching == Caching::Cached => {
+                        self.enter(Arc::clone(file.root(storage)?))
+                    }
+                    Some(file) => self.enter(file.read_root(storage)?),
+                }
+                continue;
+            };
+            let Some(position) = step(positions, direction) else {
+                self.path.pop();
+                continue;
+            };
+            let entry = block.entry(position);
+            if entry.written <= after {
+                continue;
+            }
+            if depth == DATA_DEPTH {
+                self.position = position;
+                return Ok(true);
+            }
+            let child = Child::decode(storage, entry)?;
+            if depth == 1 && caching == Caching::Uncached {
+                // Not needed here, but a scrub must check every byte of the file.
+                storage.filter(child.filter(), caching)?;
+            }
+            self.enter(storage.block(child.block, caching)?);
+        }
+    }
+
+    fn enter(&mut self, block: Arc<Block>) {
+        let KeyRange { start, end } = &self.spec.range;
+        let is_data = self.path.len() + 1 == DATA_DEPTH;
+        // An index has last keys, so the first child that ends after the range may begin in it.
+        let end = if is_data { block.lower_bound(end) } else { block.nearest(end) + 1 };
+        let positions = block.lower_bound(start)..end;
+        self.path.push((block, positions));
+    }
+}
+
+/// Yields the newest entry of each key in several runs, including tombstones.
+pub(super) struct MergedScan<'a> {
+    direction: Direction,
+    /// Newest run first.
+    cursors: Vec<RunCursor<'a>>,
+    /// The cursors that are at an entry. The one whose entry comes first is last.
+    ready: Vec<usize>,
+    /// The cursors that must advance before the next entry is chosen.
+    behind: Vec<usize>,
+}
+
+impl<'a> MergedScan<'a> {
+    /// Prepares a scan of `runs`, which are given newest first. Reads nothing yet.
+    pub(super) fn new(runs: impl IntoIterator<Item = &'a Run>, spec: &ScanSpec) -> Self {
+        let cursor = |run: &'a Run| {
+            let mut spec = spec.clone();
+            if spec.range.start[..] < run.start[..] {
+                spec.range.start = Bytes::copy_from_slice(&run.start);
+            }
+            let files = if spec.range.is_empty() { &[] } else { run.files_in(&spec.range) };
+            let later_files = Box::new(files.iter().map(|file| Arc::clone(&file.sst)));
+            RunCursor { spec, later_files, file: None, path: Vec::new(), position: 0 }
+        };
+        let cursors: Vec<_> = runs.into_iter().map(cursor).collect();
+        let behind = (0..cursors.len()).collect();
+        Self { direction: spec.direction, cursors, ready: Vec::new(), behind }
+    }
+
+    /// Makes the scan independent of the manifest. It keeps only the files that it has yet to read.
+    pub(super) fn into_owned(self) -> MergedScan<'static> {
+        let own = |RunCursor { spec, later_files, file, path, position }: RunCursor<'a>| {
+            let later_files = Box::new(Vec::from_iter(later_files).into_iter());
+            RunCursor { spec, later_files, file, path, position }
+        };
+        let Self { direction, cursors, ready, behind } = self;
+        MergedScan { direction, cursors: cursors.into_iter().map(own).collect(), ready, behind }
+    }
+
+    pub(super) fn next(&mut self, storage: &Storage) -> Result<Option<Entry<'_>>, StoreError> {
+        while let Some(cursor) = self.behind.pop() {
+            if self.cursors[cursor].advance(storage)? {
+                let later = self.ready.iter().rposition(|other| self.order(cursor, *other).is_lt());
+                self.ready.insert(later.map_or(0, |later| later + 1), cursor);
+            }
+        }
+        let Some(first) = self.ready.pop() else { return Ok(None) };
+        let entry = self.cursors[first].entry();
+        while let Some(older) = self.ready.pop_if(|other| self.cursors[*other].key() == entry.key) {
+            self.behind.push(older);
+        }
+        self.behind.push(first);
+        Ok(Some(entry))
+    }
+
+    fn order(&self, one: usize, other: usize) -> Ordering {
+        let by_key = self.cursors[one].key().cmp(self.cursors[other].key());
+        let by_key = if self.direction == Direction::Ascending { by_key } else { by_key.reverse() };
+        by_key.then(one.cmp(&other))
+    }
+}

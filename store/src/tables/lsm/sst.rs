@@ -1,0 +1,186 @@
+//! An SST file: immutable sorted entries under an index of two levels.
+//!
+//! ```text
+//! file    = section* root
+//! section = data block* filter index
+//! ```
+//!
+//! The root has an entry for each section, and a section's index has one for each data block. Such
+//! an entry has the last key and the newest generation below it, and a [`Child`] as its value.
+
+use std::sync::{Arc, OnceLock};
+
+use serde::{Deserialize, Serialize};
+
+use super::block::{Block, BlockBuilder, EncodedBlock, Entry, Generation};
+use super::filter::{self, KeyHash};
+use super::storage::{Caching, Extent, FileId, Storage, file_name};
+use crate::StoreError;
+
+/// A data block ends at this size before compression. Reading one row decodes all of it.
+const BLOCK_BYTES: usize = 8 << 10;
+/// A section ends with this many data blocks or, for small rows, filter keys. That keeps its index
+/// and its filter, which a lookup reads whole, to about 3 KiB each.
+const SECTION_BLOCKS: usize = 64;
+const SECTION_KEYS: usize = 2048;
+
+/// What the manifest says of a file. The file stays on disk while an `Arc` of this is in use.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SstFile {
+    pub(super) first_key: Vec<u8>,
+    pub(super) last_key: Vec<u8>,
+    pub(super) newest: Generation,
+    /// The bytes of all keys and values, before compression.
+    pub(super) entry_bytes: u64,
+    root_extent: Extent,
+    #[serde(skip)]
+    root: OnceLock<Arc<Block>>,
+}
+
+impl SstFile {
+    pub(super) fn id(&self) -> FileId {
+        self.root_extent.file
+    }
+
+    pub(super) fn file_bytes(&self) -> u64 {
+        u64::from(self.root_extent.offset) + u64::from(self.root_extent.len)
+    }
+
+    /// Returns the root, which stays in memory once it has been read.
+    pub(super) fn root(&self, storage: &Storage) -> Result<&Arc<Block>, StoreError> {
+        if let Some(root) = self.root.get() {
+            return Ok(root);
+        }
+        let root = self.read_root(storage)?;
+        Ok(self.root.get_or_init(|| root))
+    }
+
+    pub(super) fn read_root(&self, storage: &Storage) -> Result<Arc<Block>, StoreError> {
+        storage.block(self.root_extent, Caching::Uncached)
+    }
+}
+
+/// What an index entry points to.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Child {
+    pub(super) block: Extent,
+    /// The length of the filter that precedes a section's index; 0 for a data block.
+    filter_len: u32,
+}
+
+impl Child {
+    pub(super) fn decode(storage: &Storage, entry: Entry<'_>) -> Result<Self, StoreError> {
+        postcard::from_bytes(entry.value.unwrap_or_default())
+            .map_err(|_| storage.corrupt("", 0, "invalid index entry"))
+    }
+
+    pub(super) fn filter(&self) -> Extent {
+        let offset = self.block.offset.saturating_sub(self.filter_len);
+        Extent { file: self.block.file, offset, len: self.filter_len }
+    }
+}
+
+/// Builds a file in memory, from entries in ascending order of their keys.
+pub(super) struct SstBuilder<'a> {
+    storage: &'a Storage,
+    id: FileId,
+    contents: Vec<u8>,
+    first_key: Option<Vec<u8>>,
+    entry_bytes: u64,
+    block: BlockBuilder,
+    section: SectionBuilder,
+    root: BlockBuilder,
+}
+
+#[derive(Default)]
+struct SectionBuilder {
+    index: BlockBuilder,
+    blocks: usize,
+    /// The hashes of the keys, and of their prefixes.
+    hashes: Vec<KeyHash>,
+    last_prefix: Vec<u8>,
+}
+
+impl<'a> SstBuilder<'a> {
+    pub(super) fn new(storage: &'a Storage, id: FileId) -> Self {
+        Self {
+            storage,
+            id,
+            contents: Vec::new(),
+            first_key: None,
+            entry_bytes: 0,
+            block: BlockBuilder::default(),
+            section: SectionBuilder::default(),
+            root: BlockBuilder::default(),
+        }
+    }
+
+    pub(super) fn entry_bytes(&self) -> u64 {
+        self.entry_bytes
+    }
+
+    pub(super) fn add(&mut self, entry: Entry<'_>, hash: KeyHash) {
+        // Reading a small value must not decode a large one.
+        if self.block.byte_len() >= BLOCK_BYTES || entry.byte_len() >= BLOCK_BYTES as u64 {
+            self.finish_block();
+            if self.section.blocks >= SECTION_BLOCKS || self.section.hashes.len() >= SECTION_KEYS {
+                self.finish_section();
+            }
+        }
+        let layout = &self.storage.layout;
+        self.first_key.get_or_insert_with(|| entry.key.to_vec());
+        self.entry_bytes += entry.byte_len();
+        self.block.add(entry, (layout.random_suffix_len)(entry.key));
+        self.section.hashes.push(hash);
+        if let Some(prefix) = layout.prefix(entry.key)
+            && prefix != self.section.last_prefix
+        {
+            self.section.hashes.push(KeyHash::new(prefix));
+            prefix.clone_into(&mut self.section.last_prefix);
+        }
+    }
+
+    /// Returns the file's description and contents, unless it has no entries.
+    pub(super) fn finish(mut self) -> Option<(SstFile, Vec<u8>)> {
+        self.finish_block();
+        self.finish_section();
+        let root = self.root.finish()?;
+        let file = SstFile {
+            root_extent: self.append(&root.bytes),
+            first_key: self.first_key?,
+            last_key: root.last_key,
+            newest: root.newest,
+            entry_bytes: self.entry_bytes,
+            root: OnceLock::new(),
+        };
+        Some((file, self.contents))
+    }
+
+    fn finish_block(&mut self) {
+        let Some(block) = self.block.finish() else { return };
+        let child = Child { block: self.append(&block.bytes), filter_len: 0 };
+        add_child(&mut self.section.index, &block, child);
+        self.section.blocks += 1;
+    }
+
+    fn finish_section(&mut self) {
+        let mut section = std::mem::take(&mut self.section);
+        let Some(index) = section.index.finish() else { return };
+        let filter_len = self.append(&filter::build(&section.hashes)).len;
+        let child = Child { block: self.append(&index.bytes), filter_len };
+        add_child(&mut self.root, &index, child);
+    }
+
+    fn append(&mut self, plain: &[u8]) -> Extent {
+        let offset = self.contents.len() as u32;
+        self.storage.seal(&file_name(self.id), plain, &mut self.contents);
+        Extent { file: self.id, offset, len: self.contents.len() as u32 - offset }
+    }
+}
+
+fn add_child(index: &mut BlockBuilder, block: &EncodedBlock, child: Child) {
+    let value = postcard::to_stdvec(&child).expect("numbers can be encoded");
+    let entry =
+        Entry { key: &block.last_key, value: Some(&value), written: block.newest, erased: 0 };
+    index.add(entry, value.len());
+}

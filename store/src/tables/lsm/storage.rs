@@ -1,0 +1,230 @@
+//! The engine's access to its directory: checksums, encryption and caches.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quick_cache::Weighter;
+use quick_cache::sync::Cache;
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::block::Block;
+use crate::StoreError;
+use crate::disk::{Disk, DiskFile};
+use crate::encryption::{DataCipher, DecryptError};
+use crate::tables::{RowLayout, TablesOptions};
+
+const OPEN_FILES_MAX: usize = 512;
+/// The size of a typical cached item, from which the cache sizes its table.
+const CACHED_ITEM_BYTES: u64 = 4 << 10;
+
+/// Identifies an SST file. Ids ascend from 1.
+pub(super) type FileId = u64;
+
+/// Where a block or a filter is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Extent {
+    pub(super) file: FileId,
+    pub(super) offset: u32,
+    pub(super) len: u32,
+}
+
+/// Whether a read uses the block cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caching {
+    Cached,
+    /// For long scans, which would displace useful blocks, and should notice damage on the disk.
+    Uncached,
+}
+
+#[derive(Clone)]
+enum CachedItem {
+    Block(Arc<Block>),
+    Filter(Bytes),
+}
+
+#[derive(Clone)]
+struct ByMemory;
+
+impl Weighter<Extent, CachedItem> for ByMemory {
+    fn weight(&self, _: &Extent, item: &CachedItem) -> u64 {
+        let bytes = match item {
+            CachedItem::Block(block) => block.memory_bytes(),
+            CachedItem::Filter(filter) => filter.len(),
+        };
+        (bytes + size_of::<(Extent, CachedItem, Block)>()) as u64
+    }
+}
+
+/// Called when a file turns out to be corrupt.
+pub(in crate::tables) type OnCorruption = Box<dyn Fn() + Send + Sync>;
+
+pub(super) struct Storage {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) layout: RowLayout,
+    cipher: Option<Arc<DataCipher>>,
+    cache: Cache<Extent, CachedItem, ByMemory>,
+    open_files: Cache<FileId, Arc<dyn DiskFile>>,
+    on_corruption: OnCorruption,
+}
+
+pub(super) fn file_name(id: FileId) -> String {
+    format!("{id:010}.sst")
+}
+
+pub(super) fn parse_file_name(name: &str) -> Option<FileId> {
+    name.strip_suffix(".sst")?.parse().ok()
+}
+
+impl Storage {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        options: &TablesOptions,
+        on_corruption: OnCorruption,
+    ) -> Self {
+        let items = (options.cache_bytes / CACHED_ITEM_BYTES) as usize;
+        Self {
+            disk,
+            layout: options.layout,
+            cipher: options.cipher.clone(),
+            cache: Cache::with_weighter(items, options.cache_bytes, ByMemory),
+            open_files: Cache::new(OPEN_FILES_MAX),
+            on_corruption,
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        Path::new(&self.disk.location()).join(name)
+    }
+
+    pub(super) fn corrupt(&self, name: &str, offset: u32, detail: impl Into<String>) -> StoreError {
+        (self.on_corruption)();
+        StoreError::corrupt(self.path(name), offset.into(), detail)
+    }
+
+    pub(super) fn io_error(
+        &self,
+        action: &'static str,
+        name: &str,
+        error: &io::Error,
+    ) -> StoreError {
+        StoreError::io_during(action, self.path(name), error)
+    }
+
+    /// A missing or short file and an unreadable sector are corruption. A lack of file descriptors,
+    /// for example, is not.
+    pub(super) fn read_error(&self, name: &str, offset: u32, error: &io::Error) -> StoreError {
+        let is_damage = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+            || error.raw_os_error() == Some(Errno::IO.raw_os_error());
+        if is_damage {
+            self.corrupt(name, offset, error.to_string())
+        } else {
+            self.io_error("read", name, error)
+        }
+    }
+
+    /// Appends `plain` to `contents`, the bytes of the file `name`: encrypted, and followed by a
+    /// CRC-32C. Both cover the name and the offset, so the bytes are valid nowhere else.
+    pub(super) fn seal(&self, name: &str, plain: &[u8], contents: &mut Vec<u8>) {
+        let offset = contents.len();
+        let place = place(name, offset as u32);
+        match &self.cipher {
+            Some(cipher) => contents.extend_from_slice(&cipher.seal(&place, plain)),
+            None => contents.extend_from_slice(plain),
+        }
+        let checksum = checksum(&place, &contents[offset..]);
+        contents.extend_from_slice(&checksum);
+    }
+
+    /// Reverses [`Self::seal`].
+    pub(super) fn unseal(
+        &self,
+        name: &str,
+        offset: u32,
+        stored: &[u8],
+    ) -> Result<Bytes, StoreError> {
+        let place = place(name, offset);
+        let intact =
+            stored.split_last_chunk().filter(|(body, sum)| checksum(&place, body) == **sum);
+        let (body, _) = intact.ok_or_else(|| self.corrupt(name, offset, "wrong checksum"))?;
+        let Some(cipher) = &self.cipher else { return Ok(Bytes::copy_from_slice(body)) };
+        cipher.open_value(&place, body).map_err(|error| match error {
+            DecryptError::UnknownKey(_) => StoreError::wrong_key(self.path(name)),
+            error => self.corrupt(name, offset, error.to_string()),
+        })
+    }
+
+    fn read(&self, extent: Extent) -> Result<Bytes, StoreError> {
+        let name = file_name(extent.file);
+        let mut stored = vec![0; extent.len as usize];
+        self.open_files
+            .get_or_insert_with(&extent.file, || self.disk.open(&name))
+            .and_then(|file| file.read_at(&mut stored, extent.offset.into()))
+            .map_err(|error| self.read_error(&name, extent.offset, &error))?;
+        self.unseal(&name, extent.offset, &stored)
+    }
+
+    pub(super) fn block(&self, extent: Extent, caching: Caching) -> Result<Arc<Block>, StoreError> {
+        let is_cached = caching == Caching::Cached;
+        if is_cached && let Some(CachedItem::Block(block)) = self.cache.get(&extent) {
+            return Ok(block);
+        }
+        let invalid = || self.corrupt(&file_name(extent.file), extent.offset, "invalid block");
+        let block = Arc::new(Block::decode(&self.read(extent)?).ok_or_else(invalid)?);
+        if is_cached {
+            self.cache.insert(extent, CachedItem::Block(Arc::clone(&block)));
+        }
+        Ok(block)
+    }
+
+    pub(super) fn filter(&self, extent: Extent, caching: Caching) -> Result<Bytes, StoreError> {
+        let is_cached = caching == Caching::Cached;
+        if is_cached && let Some(CachedItem::Filter(filter)) = self.cache.get(&extent) {
+            return Ok(filter);
+        }
+        let filter = self.read(extent)?;
+        if is_cached {
+            self.cache.insert(extent, CachedItem::Filter(filter.clone()));
+        }
+        Ok(filter)
+    }
+
+    /// Writes and syncs a file. Its name is durable after [`Self::sync_dir`].
+    pub(super) fn write_file(&self, name: &str, contents: &[u8]) -> Result<(), StoreError> {
+        let file = self.disk.create(name).map_err(|error| self.io_error("create", name, &error))?;
+        file.write_at(contents, 0).map_err(|error| self.io_error("write", name, &error))?;
+        file.sync_data().map_err(|error| self.io_error("sync", name, &error))
+    }
+
+    pub(super) fn sync_dir(&self) -> Result<(), StoreError> {
+        self.disk.sync_dir().map_err(|error| self.io_error("sync", "", &error))
+    }
+
+    /// Removes SST files that nothing reads any more, if they exist.
+    pub(super) fn remove_files(&self, ids: &[FileId]) -> Result<(), StoreError> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.cache.retain(|extent, _| !ids.contains(&extent.file));
+        for id in ids {
+            self.open_files.remove(id);
+            let name = file_name(*id);
+            if let Err(error) = self.disk.remove(&name)
+                && error.kind() != ErrorKind::NotFound
+            {
+                return Err(self.io_error("remove", &name, &error));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn place(name: &str, offset: u32) -> Vec<u8> {
+    [name.as_bytes(), &offset.to_be_bytes()].concat()
+}
+
+fn checksum(place: &[u8], body: &[u8]) -> [u8; 4] {
+    crc32c::crc32c_append(crc32c::crc32c(place), body).to_be_bytes()
+}

@@ -1,0 +1,137 @@
+//! Counts the bytes that each job moves, with little history and with nine times as much.
+
+use std::ops::Range;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::*;
+use crate::disk::DiskTraffic;
+
+const MESSAGES_PER_CONVERSATION: u8 = 60;
+const FILE_BYTES: u64 = 64 << 10;
+
+fn key(conversation: u16, seq: u8) -> Vec<u8> {
+    vec![10 + (conversation % 16) as u8, (conversation / 16) as u8, seq]
+}
+
+fn messages(conversations: Range<u16>, seq: u8) -> Batch {
+    let mut batch = Batch::new();
+    for key in conversations.map(|conversation| key(conversation, seq)) {
+        let word = |number: u8| xxh3_64(&[&key[..], &[number]].concat());
+        batch.put(key.clone(), format!("secret {:?}", [0, 1, 2, 3, 4].map(word)));
+    }
+    batch
+}
+
+/// Conversations that were written slowly: no batch had two messages of one.
+struct History {
+    disk: MemoryDisk,
+    options: TablesOptions,
+}
+
+impl History {
+    fn new(conversations: u16) -> Self {
+        let options =
+            TablesOptions { file_bytes: FILE_BYTES, cipher: Some(new_cipher()), ..options() };
+        let history = Self { disk: new_disk(), options };
+        history.measure(|tables| {
+            for seq in 0..MESSAGES_PER_CONVERSATION {
+                tables.write(messages(0..conversations, seq)).expect("written");
+                while merge_step(tables).expect("merged") {}
+            }
+        });
+        history
+    }
+
+    /// Runs `job` after a restart, so that nothing is cached.
+    fn measure(&self, job: impl FnOnce(&LsmTables)) -> DiskTraffic {
+        let tables = try_open(&self.disk, &self.options).expect("intact");
+        self.disk.take_traffic();
+        job(&tables);
+        self.disk.take_traffic()
+    }
+}
+
+#[test]
+fn jobs_cost_what_they_touch_whatever_is_stored() {
+    for conversations in [50, 450] {
+        let history = History::new(conversations);
+        let stored = history.disk.used();
+
+        let page = history.measure(|tables| {
+            let range = KeyRange::with_prefix(&key(7, 0)[..2]);
+            let rows = tables.scan(range, Direction::Descending, 50).expect("readable");
+            assert!(rows.iter().map(|(key, _)| key[2]).eq((10..MESSAGES_PER_CONVERSATION).rev()));
+        });
+        assert!(page.read_bytes < 48 << 10, "{page:?}");
+
+        let mut mirror = Mirror::default();
+        let everything = history.measure(|tables| mirror.update(checkpoint(tables)));
+        assert!(everything.read_bytes <= stored, "{everything:?} of {stored}");
+
+        let idle = history.measure(|tables| {
+            assert_eq!(checkpoint(tables).summaries().len(), 16);
+            mirror.update(checkpoint(tables));
+            tables.compact().expect("compacted");
+        });
+        assert_eq!(idle, DiskTraffic::default());
+
+        history.measure(|tables| {
+            let mut batch = messages(0..10, MESSAGES_PER_CONVERSATION);
+            batch.delete(key(7, 3));
+            tables.write(batch).expect("written");
+        });
+        let changes = history.measure(|tables| mirror.update(checkpoint(tables)));
+        assert!(changes.read_bytes < 2 << 10, "{changes:?}");
+
+        let erasure = history.measure(|tables| tables.compact().expect("compacted"));
+        assert!(
+            erasure.written_bytes < FILE_BYTES && erasure.read_bytes < 2 * FILE_BYTES,
+            "{erasure:?}"
+        );
+        history.measure(|tables| assert_erased(tables, &mirror.rows));
+    }
+}
+
+#[test]
+fn erasure_in_every_file_needs_room_for_one_file() {
+    let history = History::new(150);
+    history.measure(|tables| {
+        let mut batch = Batch::new();
+        (0..150).for_each(|conversation| batch.delete(key(conversation, 0)));
+        tables.write(batch).expect("written");
+        history.disk.set_capacity(history.disk.used() + FILE_BYTES);
+        tables.compact().expect("there is room");
+        assert_erased(tables, &all_rows(tables).expect("readable"));
+    });
+}
+
+#[test]
+fn deleting_all_rows_leaves_no_files() {
+    let history = History::new(50);
+    history.measure(|tables| {
+        let mut batch = Batch::new();
+        all_rows(tables).expect("readable").into_keys().for_each(|key| batch.delete(key));
+        tables.write(batch).expect("written");
+        tables.compact().expect("compacted");
+    });
+    assert_eq!(history.disk.list().expect("readable"), [MANIFEST_FILE]);
+}
+
+#[test]
+fn reads_cross_the_blocks_and_sections_of_a_file() {
+    let tables =
+        try_open(&new_disk(), &TablesOptions { file_bytes: 8 << 20, ..options() }).expect("new");
+    let batch = Batch { changes: (0..7).flat_map(|seq| messages(0..700, seq).changes).collect() };
+    tables.write(batch).expect("written");
+    let rows = all_rows(&tables).expect("readable");
+    assert_reads(&tables, &rows, &KeyRange::all());
+    for (key, value) in &rows {
+        assert_eq!(tables.get(key).expect("readable").as_ref(), Some(value));
+        let before = KeyRange::new(key.slice(..2), key.clone());
+        assert_eq!(
+            tables.scan(before, Direction::Descending, 9).expect("readable").len(),
+            key[2].into()
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! Converts the tables of Synod 0.1 to the current format, before they are opened.
+//!
+//! The rows are copied to a new subdirectory, read back and compared. Only then is the marker file
+//! replaced, and after that the old files are removed. A crash before the marker is replaced leaves
+//! the tables of 0.1 as they were, and the next start begins again.
+
+mod fjall;
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::marker::{Marker, TablesDir};
+use super::open::{open_engine, with_encryption};
+use super::sled::SledTables;
+use super::{Batch, Engine, KeyRange, Row, RowSummary, RowView, TablesOptions};
+use crate::stats::monotonic_now;
+use crate::{Disk as _, FsDisk, StoreError};
+
+/// The subdirectories of 0.1. Only its default engine has packs.
+const OLD_ROWS_DIR: &str = "data";
+const OLD_PACKS_DIR: &str = "packs";
+/// Free space for merges, besides that for the copy.
+const HEADROOM_BYTES_MAX: u64 = 128 << 20;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Turns all rows of 0.1, in ascending key order, into the current rows. Those may come in any
+/// order, but each key only once.
+pub type ConvertRows = fn(Box<dyn RowView>) -> Box<dyn RowView>;
+
+/// Migrates the tables if they are of 0.1, and removes what is left of such tables.
+pub(super) fn migrate(
+    dir: &Arc<TablesDir>,
+    marker: &Marker,
+    options: &TablesOptions,
+) -> Result<(), StoreError> {
+    if dir.is_of_0_1() {
+        tracing::info!("migrating the tables of version 0.1; the node starts when that is done");
+        remove_dir(&dir.data_dir())?;
+        let space = FsDisk::read_only(dir.path()).space();
+        check_space(dir.path(), space.map_or(u64::MAX, |space| space.free_bytes))?;
+        let copied = copy(dir, marker.engine, options)?;
+        verify(dir, marker.engine, options, copied)?;
+        dir.sync()?;
+        dir.replace_marker(marker)?;
+        tracing::info!(rows = copied.rows, "the tables are migrated and verified");
+    }
+    // Also when the last process was killed between replacing the marker and syncing that.
+    dir.sync()?;
+    remove_dir(&dir.path().join(OLD_ROWS_DIR))?;
+    remove_dir(&dir.path().join(OLD_PACKS_DIR))
+}
+
+fn check_space(path: &Path, free_bytes: u64) -> Result<(), StoreError> {
+    let old_bytes = dir_size(path).map_err(|error| StoreError::io(path, error))?;
+    let needed = old_bytes + old_bytes.min(HEADROOM_BYTES_MAX);
+    if free_bytes >= needed {
+        return Ok(());
+    }
+    let detail = format!(
+        "migrating it from version 0.1 needs {needed} bytes of free disk space, and {free_bytes} \
+         are free; free some space or enlarge the disk, and start the node again"
+    );
+    Err(StoreError::IncompatibleDirectory { path: path.display().to_string(), detail })
+}
+
+fn copy(
+    dir: &Arc<TablesDir>,
+    engine: Engine,
+    options: &TablesOptions,
+) -> Result<RowSummary, StoreError> {
+    let old_rows = match engine {
+        Engine::Sled => {
+            let sled = SledTables::open(Arc::clone(dir), &dir.path().join(OLD_ROWS_DIR), options)?;
+            with_encryption(sled, options).view(KeyRange::all())?
+        }
+        Engine::Lsm | Engine::Memory => fjall::read(dir.path(), options)?,
+    };
+    let tables = open_engine(engine, dir, options)?;
+    let copied = for_each_row("copying", (options.convert_rows)(old_rows), |(key, value)| {
+        let mut batch = Batch::with_capacity(1);
+        batch.put(key, value);
+        tables.write(batch)
+    })?;
+    tables.flush()?;
+    Ok(copied)
+}
+
+fn verify(
+    dir: &Arc<TablesDir>,
+    engine: Engine,
+    options: &TablesOptions,
+    copied: RowSummary,
+) -> Result<(), StoreError> {
+    let read = open_engine(engine, dir, options)
+        .and_then(|tables| for_each_row("verifying", tables.view(KeyRange::all())?, |_| Ok(())));
+    let problem = match read {
+        Ok(found) if found == copied => return Ok(()),
+        Ok(found) => format!("wrote {copied:?}, but read {found:?}"),
+        Err(error) => error.to_string(),
+    };
+    // Not corruption, which would make the node give up the old tables too.
+    let message = format!(
+        "the migrated tables failed their check ({problem}); those of version 0.1 are unchanged, \
+         so check the disk and start the node again"
+    );
+    Err(StoreError::Engine { engine: engine.name(), message })
+}
+
+/// Passes each row to `visit`, logs the progress, and returns the summary of all rows.
+fn for_each_row(
+    step: &str,
+    mut rows: Box<dyn RowView>,
+    mut visit: impl FnMut(Row) -> Result<(), StoreError>,
+) -> Result<RowSummary, StoreError> {
+    let mut summary = RowSummary::default();
+    let mut logged_at = monotonic_now();
+    while let Some((key, value)) = rows.next()? {
+        summary += RowSummary::of_row(&key, &value);
+        if monotonic_now() >= logged_at + PROGRESS_INTERVAL {
+            logged_at = monotonic_now();
+            // The keys of 0.1 start with one of 16,384 slots, so their first byte is below 64.
+            let percent = (u32::from(key[0]) * 100 / 64).min(99);
+            tracing::info!(step, percent, rows = summary.rows, "migrating the tables");
+        }
+        visit((key, value))?;
+    }
+    Ok(summary)
+}
+
+fn remove_dir(path: &Path) -> Result<(), StoreError> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(StoreError::io_during("remove", path, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn dir_size(path: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for entry in std::fs::read_dir(path)? {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        bytes += if metadata.is_dir() { dir_size(&entry.path())? } else { metadata.len() };
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests;
