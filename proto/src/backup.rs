@@ -4,6 +4,8 @@
 //! data or log entries. Chunks are content-addressed, so two backups share the chunks that did not
 //! change between them. The `store` crate names and encrypts the chunks.
 //!
+//! The rows of a shard are stored in [layers](LayerRef), so that a backup can add only its changes.
+//!
 //! ```text
 //! <dir>/<backup>/manifest.json    the manifest; a backup exists once this file does
 //! <dir>/<backup>/manifest.mark    authenticates the manifest with the backup key (hex)
@@ -14,11 +16,14 @@
 mod chunk;
 mod manifest;
 
-pub use chunk::{ArchivedEntry, Chunk, DataChunkRef, StoredAsset, decode_chunk, encode_chunk};
+pub use chunk::{
+    ArchivedEntry, Chunk, DataChunkRef, IndexEntry, KIND_COMPRESSED, StoredAsset, decode_chunk,
+    decode_stored_asset, encode_chunk, encode_stored_asset,
+};
 pub use manifest::{
     AssetSection, BackupId, BackupIdError, BackupTotals, CHUNK_BYTES_MAX, ChunkName, ChunkRef,
-    FORMAT_VERSION, GroupSection, MANIFEST_BYTES_MAX, Manifest, RereadStats, SCHEMA,
-    decode_manifest, encode_manifest,
+    FORMAT_VERSION, FORMAT_VERSION_0_1, GroupSection, LayerRef, MANIFEST_BYTES_MAX, Manifest,
+    RereadStats, SCHEMA, ShardRows, SourceCheckpoint, UserLayers, decode_manifest, encode_manifest,
 };
 
 #[allow(

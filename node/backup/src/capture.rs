@@ -4,12 +4,14 @@
 //! The read order makes the backup consistent without stopping writes: **a reference is read before
 //! its target.**
 //!
-//! 1. Every shard's conversations and outbox, each shard at one log index.
-//! 2. Every shard's users and assets, each at an index that is not below the first.
+//! 1. Every shard's rows, each shard at one log index.
+//! 2. Every shard's users and assets again, each at an index that is not below the first.
 //! 3. The data of those assets.
 //! 4. The metadata group (group 0).
 //!
-//! As a result, every member of a conversation has an account, and every completed outbox entry is
+//! Both passes read only what has changed, see `shard_copy`.
+//!
+//! As a result of the order, every member of a conversation has an account, and every completed outbox entry is
 //! reflected in its user's conversation list. Pending outbox entries stay pending, and applying one
 //! twice is harmless. A session's signing key is in group 0, and a message's asset has a record
 //! unless the message was erased since.
@@ -21,6 +23,7 @@
 
 mod asset_list;
 mod segment;
+mod shard_copy;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,36 +35,32 @@ use chat::{Asset, AssetId};
 use cluster_config::{ClusterConfig, GroupId, Shard};
 use futures::stream::StreamExt as _;
 use proto::backup::{
-    AssetSection, BackupId, Chunk, ChunkRef, DataChunkRef, FORMAT_VERSION, GroupSection, Manifest,
-    SCHEMA, StoredAsset,
+    AssetSection, BackupId, BackupTotals, Chunk, DataChunkRef, FORMAT_VERSION, GroupSection,
+    Manifest, RereadStats, SCHEMA, StoredAsset,
 };
 use proto::keys::{self, Key};
-use raft::{Group, Raft};
+use raft::{Group, Raft, RowReader};
 use ring::digest::{Context, SHA256};
-use runtime::blocking::blocking;
-use runtime::byte_rate::ByteRateLimiter;
 use serde::{Deserialize, Serialize};
 use shard::meta::config_watch::ClusterConfigWatch;
-use store::tables::Row;
 use tokio::time::sleep;
 
 use self::asset_list::AssetListBuilder;
+pub(crate) use self::shard_copy::{ShardViews, ViewRequest};
+use self::shard_copy::{compact_and_save, copy_shard, refresh_users};
 use super::Error;
 use super::chunker::RowChunker;
-use super::previous::PreviousBackup;
-use super::replicas::{AppliedPosition, Page, PageReader, RowSource, ShardReplicas};
-use super::repository::BackupRepository;
+use super::layers::Layers;
+use super::replicas::{AppliedPosition, PAGE_BYTES, ShardReplicas};
+use super::repository::{BackupRepository, PacedRepository};
+use super::scrub::chunks::load_progress;
 
 /// Size of the chunks into which asset data is split.
 const DATA_CHUNK_BYTES: usize = 1 << 20;
-/// Entries per asset list chunk, at about 150 bytes each.
-const ASSETS_PER_CHUNK: usize = 4096;
 /// Attempts at a read before the backup fails. Together with the retry interval, they outlast an
 /// election.
 pub(crate) const ATTEMPTS_MAX: u32 = 20;
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How many views of one shard are started before the backup fails, if each is lost midway.
-const VIEW_ATTEMPTS_MAX: u32 = 4;
 
 /// The inputs for capturing a backup or an archive segment.
 pub(crate) struct BackupCapture {
@@ -83,27 +82,20 @@ pub(crate) struct BackupStart {
     pub(crate) at_ms: u64,
 }
 
-/// Writes chunks and collects their references for the current section of the manifest.
-struct ChunkWriter {
-    repo: BackupRepository,
-    chunker: RowChunker,
-    chunks: Vec<ChunkRef>,
-    rows: u64,
-}
-
 /// One of the two passes over each shard.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Pass {
-    /// Conversations and the group's own state.
-    Conversations,
+    /// All rows.
+    All,
     /// The users and assets that conversations refer to.
     Users,
 }
 
 impl Pass {
-    /// Returns the pass in which a row is read.
-    pub(crate) fn of(key: &Key) -> Self {
-        if is_user_row(key) { Self::Users } else { Self::Conversations }
+    /// Returns whether the pass copies the row with this key.
+    pub(crate) fn includes(self, key: &[u8]) -> Result<bool, Error> {
+        Ok(self == Self::All
+            || is_user_row(&keys::parse(key).map_err(|error| undecodable_row(&error))?))
     }
 }
 
@@ -112,49 +104,35 @@ impl BackupCapture {
     /// publish. `now_ms` reads the wall clock.
     pub(crate) async fn run(
         self,
-        repo: BackupRepository,
+        repo: &BackupRepository,
         start: BackupStart,
         now_ms: impl Fn() -> u64,
-    ) -> Result<(BackupRepository, Manifest), Error> {
-        let mut writer =
-            ChunkWriter { repo, chunker: RowChunker::default(), chunks: Vec::new(), rows: 0 };
-        let mut limiter = ByteRateLimiter::new(self.bytes_per_second);
+    ) -> Result<Manifest, Error> {
+        let mut paced = PacedRepository::new(repo, self.bytes_per_second);
+        let previous = paced.run(BackupRepository::newest_manifest).await?;
         let mut sections = Vec::with_capacity(1 + self.config.shards.len());
         self.check_shards()?;
         for (id, shard) in &self.config.shards {
             let copy =
-                self.copy_shard(*id, &shard.slots, Pass::Conversations, writer, &mut limiter);
-            let position;
-            (position, writer) = Box::pin(copy).await?;
-            sections.push(finish_section(*id, &shard.slots, position, &mut writer));
+                copy_shard(&self.replicas, &mut paced, *id, shard.slots.clone(), previous.as_ref());
+            sections.push(Box::pin(copy).await?);
         }
-        let mut user_chunks = Vec::new();
         for section in &mut sections {
-            let id = GroupId(section.group);
-            let slots = section.first_slot..section.end_slot;
-            let copy = self.copy_shard(id, &slots, Pass::Users, writer, &mut limiter);
-            let position;
-            (position, writer) = Box::pin(copy).await?;
-            section.users_index = position.index;
-            section.rows += std::mem::take(&mut writer.rows);
-            user_chunks.extend(&writer.chunks);
-            section.chunks.append(&mut writer.chunks);
+            Box::pin(refresh_users(&self.replicas, &mut paced, section)).await?;
         }
-        let (writer, assets) =
-            self.capture_assets(user_chunks, now_ms(), writer, &mut limiter).await?;
+        let mut assets = Box::pin(self.capture_assets(&sections, previous, &mut paced)).await?;
+        let scrubbed = paced.run(load_progress).await.unwrap_or_default();
+        assets.reread = RereadStats { damaged: assets.reread.damaged, ..scrubbed };
         let viewed = self.meta_group_after_barrier().await?.view().await;
         let (state, rows) = viewed.map_err(|error| Error::Unavailable(error.to_string()))?;
         self.check_shards()?;
-        let source = RowSource::Local(PageReader::new(rows, None));
-        let (copied, mut writer) = copy_rows(source, writer, &mut limiter).await;
-        copied?;
         let position = AppliedPosition::from_state(&state);
-        sections.insert(0, finish_section(GroupId::META, &(0..0), position, &mut writer));
-        let manifest = self.base_manifest(start, now_ms(), &writer.repo);
-        Ok((writer.repo, Manifest { groups: sections, assets, ..manifest }))
+        sections.insert(0, copy_meta_rows(rows, position, &mut paced).await?);
+        let manifest = self.base_manifest(start, now_ms(), repo);
+        with_totals(Manifest { groups: sections, assets, ..manifest }, &mut paced).await
     }
 
-    /// Returns a manifest with the header fields and totals set, and no sections.
+    /// Returns a manifest with only the header fields set.
     fn base_manifest(
         &self,
         start: BackupStart,
@@ -174,7 +152,7 @@ impl BackupCapture {
             groups: Vec::new(),
             assets: AssetSection::default(),
             log: Vec::new(),
-            totals: repo.totals(),
+            totals: BackupTotals::default(),
         }
     }
 
@@ -188,28 +166,32 @@ impl BackupCapture {
         current.filter(|current| same_shards(&self.config, current)).ok_or(Error::LayoutChanged)
     }
 
-    /// Backs up the data of every asset whose record is in `chunks`. Reading the records from the
+    /// Backs up the data of every asset whose record is in `sections`. Reading the records from the
     /// backup avoids holding a view during the copy, and guarantees that records and data match.
     async fn capture_assets(
         &self,
-        chunks: Vec<ChunkRef>,
-        now_ms: u64,
-        writer: ChunkWriter,
-        limiter: &mut ByteRateLimiter,
-    ) -> Result<(ChunkWriter, AssetSection), Error> {
-        let (previous, mut writer) =
-            blocking(move || (PreviousBackup::open_newest(&writer.repo, now_ms), writer)).await;
-        let mut asset_list = AssetListBuilder::new(previous);
-        for chunk in chunks {
-            let (assets, returned) =
-                blocking(move || (asset_records(&writer.repo, &chunk), writer)).await;
-            writer = returned;
-            for (id, asset) in assets? {
-                writer = self.capture_asset(id, asset, writer, &mut asset_list, limiter).await?;
+        sections: &[GroupSection],
+        previous: Option<Manifest>,
+        paced: &mut PacedRepository,
+    ) -> Result<AssetSection, Error> {
+        let previous = previous.map(|previous| previous.assets.layers).unwrap_or_default();
+        let mut list = paced.run(move |repo| AssetListBuilder::new(repo, &previous)).await?;
+        let mut sections: Vec<&GroupSection> = sections.iter().collect();
+        sections.sort_by_key(|section| section.first_slot);
+        for section in sections {
+            let Some(rows) = &section.shard else { continue };
+            let stored = rows.users.assets.clone();
+            let mut records =
+                paced.run(move |repo| Layers::load(repo, &stored)).await?.rows(&paced.repo);
+            loop {
+                let next;
+                (next, list, records) =
+                    paced.run(move |_| (list.next_to_copy(&mut records), list, records)).await;
+                let Some((id, asset)) = next? else { break };
+                list = self.capture_asset(id, asset, list, paced).await?;
             }
         }
-        let writer = asset_list.flush(writer).await?;
-        Ok((writer, asset_list.section))
+        finish_asset_list(list, paced).await
     }
 
     /// Returns the metadata group once its local replica has applied everything acknowledged before
@@ -221,76 +203,30 @@ impl BackupCapture {
         Ok(group)
     }
 
-    /// Copies one pass over a shard from a view that includes everything acknowledged before the
-    /// call. If the view is lost, starts again with a new one, which keeps the read order.
-    async fn copy_shard(
-        &self,
-        id: GroupId,
-        slots: &Range<u16>,
-        pass: Pass,
-        mut writer: ChunkWriter,
-        limiter: &mut ByteRateLimiter,
-    ) -> Result<(AppliedPosition, ChunkWriter), Error> {
-        let mut attempts = 1;
-        loop {
-            let (position, source) = self.replicas.open_view(id, slots, pass).await?;
-            let copied;
-            (copied, writer) = copy_rows(source, writer, limiter).await;
-            match copied {
-                Ok(()) => return Ok((position, writer)),
-                Err(Error::Unavailable(reason)) if attempts < VIEW_ATTEMPTS_MAX => {
-                    tracing::warn!(%reason, "the backup reads a shard again from its start");
-                    writer.discard_section();
-                    attempts += 1;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Adds an asset to the list, reusing the previous backup's chunks or copying its data.
+    /// Copies an asset's data and adds it to the list.
     async fn capture_asset(
         &self,
         id: AssetId,
         asset: Asset,
-        mut writer: ChunkWriter,
-        asset_list: &mut AssetListBuilder,
-        limiter: &mut ByteRateLimiter,
-    ) -> Result<ChunkWriter, Error> {
-        let (reused, mut returned) = asset_list.find_reusable(id, &asset, writer, limiter).await;
-        let data_chunks = match reused {
-            Some(data_chunks) => Some(data_chunks),
-            None => {
-                let copied = self.copy_asset_data(id, &asset, returned, limiter).await?;
-                returned = copied.1;
-                copied.0
-            }
-        };
-        writer = returned;
-        asset_list.section.count += 1;
-        asset_list.section.bytes += asset.size;
+        mut list: AssetListBuilder,
+        paced: &mut PacedRepository,
+    ) -> Result<AssetListBuilder, Error> {
+        let chunks = self.copy_asset_data(id, &asset, paced).await?;
         // An asset that was deleted after its record was read does not count as missing.
-        let is_missing = data_chunks.is_none() && !self.assets.is_known_absent(id).await;
-        asset_list.section.missing += u64::from(is_missing);
-        let stored =
-            StoredAsset { asset: id, size: asset.size, sha256: asset.sha256, chunks: data_chunks };
-        asset_list.assets.push(stored);
-        if asset_list.assets.len() >= ASSETS_PER_CHUNK {
-            writer = asset_list.flush(writer).await?;
-        }
-        Ok(writer)
+        let is_missing = chunks.is_none() && !self.assets.is_known_absent(id).await;
+        let stored = StoredAsset { asset: id, size: asset.size, sha256: asset.sha256, chunks };
+        paced.run(move |_| list.add(&stored, is_missing).map(|()| list)).await
     }
 
-    /// Copies an asset's data into chunks. Returns `None` for them if no node has an intact copy.
+    /// Copies an asset's data into chunks. Returns `None` if no node has an intact copy.
     async fn copy_asset_data(
         &self,
         id: AssetId,
         asset: &Asset,
-        mut writer: ChunkWriter,
-        limiter: &mut ByteRateLimiter,
-    ) -> Result<(Option<Vec<DataChunkRef>>, ChunkWriter), Error> {
+        paced: &mut PacedRepository,
+    ) -> Result<Option<Vec<DataChunkRef>>, Error> {
         let Ok(mut bytes) = self.assets.read_range(id, asset, 0..asset.size).await else {
-            return Ok((None, writer));
+            return Ok(None);
         };
         let mut data_chunks = Vec::new();
         let mut buffer = BytesMut::new();
@@ -298,62 +234,37 @@ impl BackupCapture {
         loop {
             let received = match bytes.next().await {
                 Some(Ok(received)) => Some(received),
-                Some(Err(_)) => return Ok((None, writer)),
+                Some(Err(_)) => return Ok(None),
                 None => None,
             };
             let ended = received.is_none();
             if let Some(received) = received {
                 hash.update(&received);
                 buffer.extend_from_slice(&received);
-                limiter.throttle(received.len()).await;
+                paced.limiter.throttle(received.len()).await;
             }
             while let Some(data) = next_data_chunk(&mut buffer, ended, data_chunks.is_empty()) {
-                let (put, written) = writer.put(Chunk::AssetData(data)).await?;
-                writer = written;
-                data_chunks.push(DataChunkRef { name: put.name, bytes: put.bytes });
+                let chunk = paced.run(|repo| repo.put(&Chunk::AssetData(data))).await?;
+                data_chunks.push(chunk.into());
             }
             if ended {
                 let intact = hash.finish().as_ref() == asset.sha256.0;
-                return Ok((intact.then_some(data_chunks), writer));
+                return Ok(intact.then_some(data_chunks));
             }
         }
     }
 }
 
-impl ChunkWriter {
-    async fn put(mut self, chunk: Chunk) -> Result<(ChunkRef, Self), Error> {
-        let (put, writer) = blocking(move || (self.repo.put(&chunk), self)).await;
-        Ok((put?, writer))
-    }
+async fn finish_asset_list(
+    list: AssetListBuilder,
+    paced: &mut PacedRepository,
+) -> Result<AssetSection, Error> {
+    let (section, layers) = paced.run(|_| list.finish()).await?;
+    Ok(AssetSection { layers: compact_and_save(paced, layers).await?, ..section })
+}
 
-    fn push_rows(&mut self, rows: Vec<Row>) -> Result<(), Error> {
-        for row in rows {
-            let chunk = self.chunker.push(row);
-            self.write_rows(chunk)?;
-        }
-        Ok(())
-    }
-
-    /// Writes the rows that do not fill a chunk.
-    fn finish_rows(&mut self) -> Result<(), Error> {
-        let last = self.chunker.finish();
-        self.write_rows(last)
-    }
-
-    fn write_rows(&mut self, rows: Option<Vec<Row>>) -> Result<(), Error> {
-        if let Some(rows) = rows {
-            self.rows += rows.len() as u64;
-            self.chunks.push(self.repo.put(&Chunk::Rows(rows))?);
-        }
-        Ok(())
-    }
-
-    /// Forgets the rows of the current section.
-    fn discard_section(&mut self) {
-        self.repo.count_discarded(&std::mem::take(&mut self.chunks));
-        self.chunker = RowChunker::default();
-        self.rows = 0;
-    }
+async fn with_totals(manifest: Manifest, paced: &mut PacedRepository) -> Result<Manifest, Error> {
+    paced.run(move |repo| Ok(Manifest { totals: repo.totals(&manifest)?, ..manifest })).await
 }
 
 /// Splits the next data chunk off `buffer`, if one is ready. Boundaries do not depend on how the
@@ -365,43 +276,29 @@ fn next_data_chunk(buffer: &mut BytesMut, ended: bool, is_first: bool) -> Option
     is_ready.then(|| buffer.split_to(length).freeze())
 }
 
-/// Copies the whole view at a limited rate. Returns the writer also after an error.
-async fn copy_rows(
-    mut source: RowSource,
-    mut writer: ChunkWriter,
-    limiter: &mut ByteRateLimiter,
-) -> (Result<(), Error>, ChunkWriter) {
-    loop {
-        let (Page { rows, bytes_read }, rest) = match source.next_page().await {
-            Ok(Some(next)) => next,
-            Ok(None) => return blocking(move || (writer.finish_rows(), writer)).await,
-            Err(error) => return (Err(error), writer),
-        };
-        let (written, returned) = blocking(move || (writer.push_rows(rows), writer)).await;
-        if written.is_err() {
-            return (written, returned);
+/// Copies a whole view of the metadata group. Its size does not depend on the number of messages.
+async fn copy_meta_rows(
+    mut view: Box<dyn RowReader>,
+    position: AppliedPosition,
+    paced: &mut PacedRepository,
+) -> Result<GroupSection, Error> {
+    let copy = move |repo: &BackupRepository| {
+        let mut section = section_at(GroupId::META, &(0..0), &position, &position);
+        let mut chunker = RowChunker::default();
+        let put = |rows| repo.put(&Chunk::Rows(rows));
+        while let Some(rows) = view.next_chunk(PAGE_BYTES)? {
+            for (key, value) in rows {
+                let value_bytes = value.len();
+                section.rows += 1;
+                section
+                    .chunks
+                    .extend(chunker.push((key, value), value_bytes).map(put).transpose()?);
+            }
         }
-        source = rest;
-        writer = returned;
-        limiter.throttle(bytes_read).await;
-    }
-}
-
-/// Returns the asset records in a chunk of rows.
-fn asset_records(
-    repo: &BackupRepository,
-    chunk: &ChunkRef,
-) -> Result<Vec<(AssetId, Asset)>, Error> {
-    let Chunk::Rows(rows) = repo.get(chunk)? else { return Ok(Vec::new()) };
-    let mut records = Vec::new();
-    for (key, value) in rows {
-        if let Key::Asset(id) = keys::parse(&key).map_err(|error| undecodable_row(&error))? {
-            let asset =
-                proto::row::decode_asset(&value).map_err(|error| undecodable_row(&error))?;
-            records.push((id, asset));
-        }
-    }
-    Ok(records)
+        section.chunks.extend(chunker.finish().map(put).transpose()?);
+        Ok(section)
+    };
+    paced.run(copy).await
 }
 
 /// Returns whether the row is read in the second pass: the users and assets that conversations
@@ -484,21 +381,24 @@ fn same_shards(before: &ClusterConfig, now: &ClusterConfig) -> bool {
         && now.shards.iter().all(is_same)
 }
 
-fn finish_section(
+/// Returns a group's manifest section with no rows, and the indexes for conversations and for
+/// users and assets.
+fn section_at(
     id: GroupId,
     slots: &Range<u16>,
-    position: AppliedPosition,
-    writer: &mut ChunkWriter,
+    conversations: &AppliedPosition,
+    users: &AppliedPosition,
 ) -> GroupSection {
     GroupSection {
         group: id.0,
         first_slot: slots.start,
         end_slot: slots.end,
-        term: position.term,
-        index: position.index,
-        users_index: position.index,
-        rows: std::mem::take(&mut writer.rows),
-        chunks: std::mem::take(&mut writer.chunks),
+        term: conversations.term,
+        index: conversations.index,
+        users_index: users.index,
+        rows: 0,
+        chunks: Vec::new(),
+        shard: None,
     }
 }
 
@@ -517,13 +417,8 @@ async fn read_barrier(group: &Group) -> Result<(), Error> {
     Err(Error::Unavailable(format!("linearizable read of group {} failed: {reason}", group.id())))
 }
 
-pub(crate) fn undecodable_row(error: &proto::DecodeError) -> Error {
+fn undecodable_row(error: &proto::DecodeError) -> Error {
     Error::Fatal(raft::FatalError::new(format!("cannot decode a row on this node: {error}")))
-}
-
-/// Returns the key by which asset lists are sorted.
-pub(crate) fn sort_key(id: AssetId) -> Bytes {
-    keys::asset(id)
 }
 
 #[cfg(test)]

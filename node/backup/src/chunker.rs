@@ -1,7 +1,7 @@
 //! Content-defined chunking of rows. Chunk boundaries are derived from key hashes, so an unchanged
 //! run of rows yields the same chunks wherever it lies and whatever changed around it.
 
-use store::tables::Row;
+use bytes::Bytes;
 
 /// After this many bytes, a chunk ends at the next boundary key.
 const CHUNK_BYTES_MIN: usize = 64 << 10;
@@ -18,28 +18,28 @@ const _: () = assert!(
     "a chunk must have space for a last row of the maximum size"
 );
 
-/// Groups a stream of rows into chunks.
+/// Groups a stream of keys with values of type `V` into chunks.
 #[derive(Default)]
-pub(crate) struct RowChunker {
-    rows: Vec<Row>,
+pub(crate) struct RowChunker<V> {
+    rows: Vec<(Bytes, V)>,
     bytes: usize,
 }
 
-impl RowChunker {
+impl<V> RowChunker<V> {
     /// Adds the next row in key order. Returns the preceding rows if a chunk ends before it.
-    pub(crate) fn push(&mut self, row: Row) -> Option<Vec<Row>> {
+    pub(crate) fn push(&mut self, row: (Bytes, V), value_bytes: usize) -> Option<Vec<(Bytes, V)>> {
         let at_boundary = self.bytes >= CHUNK_BYTES_MIN && is_boundary_key(&row.0);
         let kind_changes =
             self.rows.last().is_some_and(|(last, _)| is_slot_key(last) != is_slot_key(&row.0));
         let full = self.bytes >= FORCED_CUT_BYTES;
         let chunk = if at_boundary || kind_changes || full { self.finish() } else { None };
-        self.bytes += row.0.len() + row.1.len();
+        self.bytes += row.0.len() + value_bytes;
         self.rows.push(row);
         chunk
     }
 
     /// Ends the current chunk and returns its rows, if it has any.
-    pub(crate) fn finish(&mut self) -> Option<Vec<Row>> {
+    pub(crate) fn finish(&mut self) -> Option<Vec<(Bytes, V)>> {
         self.bytes = 0;
         let rows = std::mem::take(&mut self.rows);
         (!rows.is_empty()).then_some(rows)
@@ -66,7 +66,7 @@ fn is_boundary_key(key: &[u8]) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
-    use bytes::Bytes;
+    use store::tables::Row;
 
     use super::*;
 
@@ -84,7 +84,13 @@ mod tests {
 
     fn cut(rows: Vec<Row>) -> Vec<Vec<Row>> {
         let mut chunker = RowChunker::default();
-        let mut chunks: Vec<_> = rows.into_iter().filter_map(|row| chunker.push(row)).collect();
+        let mut chunks: Vec<_> = rows
+            .into_iter()
+            .filter_map(|row| {
+                let value_bytes = row.1.len();
+                chunker.push(row, value_bytes)
+            })
+            .collect();
         chunks.extend(chunker.finish());
         chunks
     }

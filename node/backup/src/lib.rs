@@ -8,10 +8,10 @@
 //! # Taking a backup
 //!
 //! 1. `service` starts one, on request or on a schedule.
-//! 2. `capture` reads the same rows as a Raft snapshot, from local or remote replicas.
-//! 3. `repository` stores them as chunks plus a manifest, in the format of `proto::backup`. Chunks
-//!    are encrypted with a backup key that is independent of all node keys. They are
-//!    content-addressed, so a later backup writes only what changed.
+//! 2. `capture` reads what has changed since the previous backup, from local or remote replicas,
+//!    and applies it to that backup's `layers`.
+//! 3. `repository` stores the result as chunks plus a manifest, in the format of `proto::backup`.
+//!    Chunks are encrypted with a backup key that is independent of all node keys.
 //! 4. `mirror` copies the directory to an object store, if one is configured.
 //!
 //! The shards' log entries are archived next to the backups (`archive`), which allows point-in-time
@@ -27,7 +27,8 @@
 //! their `finish_repair`.
 //!
 //! `check` verifies the restored rows, and reconciles user rows that are newer than their
-//! conversations. `scrub` verifies a running node's rows in the same way once a day.
+//! conversations. `scrub` verifies a running node's rows in the same way once a day, and rereads
+//! the chunks of its backups once a month.
 //!
 //! # Invariants
 //!
@@ -42,9 +43,9 @@ mod check;
 mod chunker;
 mod error;
 mod finish_repair;
+mod layers;
 mod merge;
 mod mirror;
-mod previous;
 mod rebuild;
 mod replay;
 mod replicas;

@@ -8,22 +8,30 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{Digest, Holder};
 use cluster_config::{AuditRecord, ClusterConfig, GroupId, NodeId, RestoreSpec, Slot};
-use proto::backup::{Chunk, ChunkRef, DataChunkRef, GroupSection, Manifest, StoredAsset};
+use proto::backup::{
+    Chunk, ChunkRef, DataChunkRef, FORMAT_VERSION_0_1, GroupSection, LayerRef, Manifest,
+    StoredAsset,
+};
 use proto::keys::{self, AuditId, Key};
+use proto::migration::RowConverter;
 use proto::row;
 use raft::AppliedState;
 use ring::digest::{Context, SHA256};
 use runtime::upgrade::SupportedLevels;
 use shard::state;
 use store::BlobStore;
-use store::tables::{Batch, Tables};
+use store::tables::{Batch, RowSummary, Tables};
 
 use super::Error;
+use super::layers::Layers;
 use super::replay::{HoldersOfSlot, LogReplay};
 use super::repository::BackupRepository;
 
-/// Rows written per batch.
-const BATCH_ROWS: usize = 1024;
+/// Bytes of rows written per batch.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// Receives the key and value of each row.
+type RowSink<'a> = &'a mut dyn FnMut(Bytes, Bytes) -> Result<(), Error>;
 
 /// Reads one backup or archive segment into a data directory.
 #[derive(Clone, Copy)]
@@ -201,33 +209,97 @@ impl BackupReader<'_> {
                 self.damaged(format!("the slots of group {id} do not match the cluster config"))
             );
         }
+        let mut batch = Batch::new();
+        let mut batch_bytes = 0;
+        self.read_shard(section, &mut |key, value| {
+            let parsed = keys::parse(&key).map_err(|error| self.damaged(error))?;
+            let value = match parsed {
+                Key::Applied(owner) | Key::Outbox(owner, _) | Key::Feed(owner, _)
+                    if owner == id =>
+                {
+                    value
+                }
+                Key::Asset(asset) => self.with_holders(&value, holders(asset.slot()))?,
+                _ if is_in_group_slots(&key, section) => value,
+                _ => {
+                    return Err(
+                        self.damaged(format!("group {id} contains a row outside its slots"))
+                    );
+                }
+            };
+            batch_bytes += key.len() + value.len();
+            batch.put(key, value);
+            if batch_bytes >= BATCH_BYTES {
+                batch_bytes = 0;
+                tables.write(std::mem::take(&mut batch))?;
+            }
+            Ok(())
+        })?;
+        Ok(tables.write(batch)?)
+    }
+
+    /// Passes each row of a shard to `sink` once, in the current format. Fails if the rows do not
+    /// add up to those that the replica had.
+    pub(crate) fn read_shard(
+        &self,
+        section: &GroupSection,
+        sink: RowSink<'_>,
+    ) -> Result<(), Error> {
+        if self.manifest.version == FORMAT_VERSION_0_1 {
+            return self.read_shard_of_0_1(section, sink);
+        }
+        let id = section.group;
+        let rows = section
+            .shard
+            .as_ref()
+            .ok_or_else(|| self.damaged(format!("group {id} has no rows")))?;
+        let mut summary = self.read_layers(&rows.conversations, sink)?;
+        let parts = [
+            (&rows.base_users.accounts, &rows.users.accounts),
+            (&rows.base_users.assets, &rows.users.assets),
+        ];
+        for (base, restored) in parts {
+            let read = self.read_layers(restored, sink)?;
+            summary +=
+                if base == restored { read } else { self.read_layers(base, &mut |_, _| Ok(()))? };
+        }
+        if summary.rows != section.rows || summary.checksum != rows.checksum {
+            return Err(self.damaged(format!("the rows of group {id} do not match their checksum")));
+        }
+        Ok(())
+    }
+
+    fn read_layers(&self, layers: &[LayerRef], sink: RowSink<'_>) -> Result<RowSummary, Error> {
+        let mut summary = RowSummary::default();
+        let mut rows = Layers::load(self.repo, layers)?.rows(self.repo);
+        while let Some((key, value)) = rows.next_row()? {
+            summary += RowSummary::of_row(&key, &value);
+            sink(key, value)?;
+        }
+        Ok(summary)
+    }
+
+    /// Version 0.1 stores two ascending runs of rows: the conversations, then the users.
+    fn read_shard_of_0_1(&self, section: &GroupSection, sink: RowSink<'_>) -> Result<(), Error> {
+        let id = section.group;
+        let mut emit = |converted: Result<Vec<(Bytes, Bytes)>, proto::DecodeError>| {
+            let converted = converted.map_err(|error| self.damaged(error))?;
+            converted.into_iter().try_for_each(|(key, value)| sink(key, value))
+        };
+        let mut converter = RowConverter::default();
+        let mut last_key = Bytes::new();
         let mut rows = 0;
         for chunk in &section.chunks {
-            let mut batch = Batch::new();
             for (key, value) in self.read_rows(chunk)? {
-                rows += 1;
-                let parsed = keys::parse(&key).map_err(|error| self.damaged(error))?;
-                let value = match parsed {
-                    Key::Applied(owner) | Key::Outbox(owner, _) | Key::Feed(owner, _)
-                        if owner == id =>
-                    {
-                        value
-                    }
-                    Key::Asset(asset) => self.with_holders(&value, holders(asset.slot()))?,
-                    _ if is_in_group_slots(&key, section) => value,
-                    _ => {
-                        return Err(
-                            self.damaged(format!("group {id} contains a row outside its slots"))
-                        );
-                    }
-                };
-                batch.put(key, value);
-                if batch.len() >= BATCH_ROWS {
-                    tables.write(std::mem::take(&mut batch))?;
+                if key < last_key {
+                    emit(std::mem::take(&mut converter).finish())?;
                 }
+                last_key = key.clone();
+                rows += 1;
+                emit(converter.convert(key, value))?;
             }
-            tables.write(batch)?;
         }
+        emit(converter.finish())?;
         if rows != section.rows {
             return Err(
                 self.damaged(format!("group {id} has {rows} rows instead of {}", section.rows))
@@ -250,13 +322,8 @@ impl BackupReader<'_> {
         blobs: Option<&BlobStore>,
         is_placed: impl Fn(u16) -> bool,
     ) -> Result<(), Error> {
-        for chunk in &self.manifest.assets.chunks {
-            let Chunk::Assets(assets) = self.repo.get(chunk)? else {
-                return Err(
-                    self.damaged("a chunk that should hold an asset list holds something else")
-                );
-            };
-            for stored in &assets {
+        for chunk in self.repo.asset_list_chunks(self.manifest)? {
+            for stored in &self.repo.read_assets(&chunk)? {
                 self.restore_asset(stored, blobs.filter(|_| is_placed(stored.asset.slot())))?;
             }
         }

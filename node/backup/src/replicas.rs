@@ -4,7 +4,9 @@
 //! Rows come from a view that the replica opens after a read barrier, and that the backup then
 //! reads page by page. No page is requested twice: after any failure, the backup opens a new view.
 //! Only a replica that holds the shard answers, so a shard that is not held never reads as empty.
+//! Only the replica that served the previous backup can list the changes since, so it is asked first.
 
+mod pages;
 mod views;
 
 use std::ops::Range;
@@ -27,12 +29,14 @@ use shard::routing::peers::PeerClient;
 use shard::routing::remote_shards::RemoteShards;
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
 use shard::state::NoOps;
+use store::tables::CheckpointId;
 use tokio::time::sleep;
 
+use self::pages::{EncodedPage, Page};
+pub(crate) use self::pages::{PAGE_BYTES, PageReader};
 use self::views::OpenViews;
-pub(crate) use self::views::{Page, PageReader};
 use super::Error;
-use super::capture::{ATTEMPTS_MAX, Pass, RETRY_INTERVAL};
+use super::capture::{ATTEMPTS_MAX, Pass, RETRY_INTERVAL, ShardViews, ViewRequest};
 
 /// How long another node may take for one page of rows or log entries, which it reads at low
 /// priority.
@@ -114,10 +118,23 @@ impl ShardRequest for GetStatus {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct OpenView {
     slot: u16,
     pass: Pass,
+    since: Option<CheckpointId>,
+}
+
+/// Asks one particular node for a view, which opens it on its own replica if it still has one.
+#[derive(Serialize, Deserialize)]
+struct OpenViewOnNode {
+    view: OpenView,
+}
+
+impl PeerRequest for OpenViewOnNode {
+    const NAME: &'static str = "backup_open_view_on_node";
+    /// `None` if the shard is unavailable.
+    type Response = Option<OpenedView>;
 }
 
 /// The answer to [`OpenView`].
@@ -146,15 +163,7 @@ struct ReadPage {
 
 impl PeerRequest for ReadPage {
     const NAME: &'static str = "backup_read_page";
-    /// `None` after the last page.
-    type Response = Result<Option<EncodedPage>, String>;
-}
-
-/// A [`Page`] on the wire.
-#[derive(Serialize, Deserialize)]
-struct EncodedPage {
-    rows: Vec<(ByteBuf, ByteBuf)>,
-    bytes_read: usize,
+    type Response = Result<EncodedPage, String>;
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -176,8 +185,16 @@ fn into_bytes(buffer: ByteBuf) -> Bytes {
     buffer.into_vec().into()
 }
 
-/// An open view of a group's rows.
-pub(crate) enum RowSource {
+/// An open view of a shard.
+pub(crate) struct ShardView {
+    /// The node whose replica is read.
+    pub(crate) node: u64,
+    pub(crate) position: AppliedPosition,
+    pub(crate) pages: PageSource,
+}
+
+/// The unread pages of a view.
+pub(crate) enum PageSource {
     Local(PageReader),
     Remote(RemoteView),
 }
@@ -190,27 +207,26 @@ pub(crate) struct RemoteView {
     next: ReadPage,
 }
 
-impl RowSource {
-    /// Returns the next page and the rest of the view, or `None` at its end.
+impl PageSource {
+    /// Returns the next page and the rest of the view.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if another node's view is lost. A new view may then succeed.
-    pub(crate) async fn next_page(self) -> Result<Option<(Page, Self)>, Error> {
+    pub(crate) async fn next_page(self) -> Result<(Page, Self), Error> {
         match self {
             Self::Local(mut reader) => {
-                blocking(move || Ok(reader.next_page()?.map(|page| (page, Self::Local(reader)))))
-                    .await
+                blocking(move || Ok((reader.next_page()?, Self::Local(reader)))).await
             }
             Self::Remote(mut view) => {
                 let page = view.next_page().await?;
-                Ok(page.map(|page| (page, Self::Remote(view))))
+                Ok((page, Self::Remote(view)))
             }
         }
     }
 }
 
 impl RemoteView {
-    async fn next_page(&mut self) -> Result<Option<Page>, Error> {
+    async fn next_page(&mut self) -> Result<Page, Error> {
         let node = self.node;
         let group = self.group;
         let response = self.deps.peers.request(node, &self.next, PAGE_TIMEOUT).await;
@@ -219,10 +235,44 @@ impl RemoteView {
             self.deps.remote.skip_source(group, node);
             Error::Unavailable(format!("cannot read shard {group} from node {node}: {reason}"))
         })?;
-        Ok(page.map(|EncodedPage { rows, bytes_read }| {
-            let rows = rows.into_iter().map(|(key, value)| (into_bytes(key), into_bytes(value)));
-            Page { rows: rows.collect(), bytes_read }
-        }))
+        Ok(page.into())
+    }
+}
+
+impl ShardViews for ShardReplicas {
+    async fn open_view(
+        &self,
+        request: &ViewRequest,
+        preferred: Option<u64>,
+    ) -> Result<ShardView, Error> {
+        let group = request.group;
+        let open =
+            OpenView { slot: request.slots.start, pass: request.pass, since: request.since_id() };
+        let mut opened = None;
+        if let Some(node) = preferred.map(NodeId)
+            && self.deps.remote.candidates(group).contains(&node)
+        {
+            let on_node = OpenViewOnNode { view: open };
+            opened = self.deps.peers.request(node, &on_node, PAGE_TIMEOUT).await.ok().flatten();
+        }
+        let OpenedView { view, status } = match opened {
+            Some(opened) => opened,
+            None => {
+                let this = self.clone();
+                let answer = move |shard: LocalShard| this.clone().open_local_view(open, shard);
+                Box::pin(self.call_with_retries(group, &open, answer)).await?
+            }
+        };
+        let node = NodeId(status.node);
+        let pages = if node == self.deps.node {
+            let reader = self.views.lock().take(view, 0);
+            let closed = || Error::Unavailable(format!("the view of shard {group} was closed"));
+            PageSource::Local(reader.ok_or_else(closed)?)
+        } else {
+            let next = ReadPage { view, page: 0 };
+            PageSource::Remote(RemoteView { deps: Arc::clone(&self.deps), node, group, next })
+        };
+        Ok(ShardView { node: node.0, position: status.position_in(group, &request.slots)?, pages })
     }
 }
 
@@ -234,8 +284,10 @@ impl ShardReplicas {
         queries.register_with(move |_: GetStatus, shard| ready(this.local_status(&shard)));
         let this = replicas.clone();
         queries.register_with(move |request: OpenView, shard| {
-            this.clone().open_local_view(request.pass, shard)
+            this.clone().open_local_view(request, shard)
         });
+        let this = replicas.clone();
+        handlers.register(move |_, request: OpenViewOnNode| this.clone().serve_view(request.view));
         let this = replicas.clone();
         handlers.register(move |_, request: ReadPage| this.clone().serve_page(request));
         let this = replicas.clone();
@@ -251,37 +303,10 @@ impl ShardReplicas {
         }
     }
 
-    /// Opens a view of a shard that includes everything acknowledged before the call.
-    ///
-    /// # Errors
-    /// If no replica answers, or the shard does not have exactly `slots`.
-    pub(crate) async fn open_view(
-        &self,
-        group: GroupId,
-        slots: &Range<u16>,
-        pass: Pass,
-    ) -> Result<(AppliedPosition, RowSource), Error> {
-        let request = OpenView { slot: slots.start, pass };
-        let this = self.clone();
-        let answer = move |shard: LocalShard| this.clone().open_local_view(pass, shard);
-        let OpenedView { view, status } =
-            Box::pin(self.call_with_retries(group, &request, answer)).await?;
-        let node = NodeId(status.node);
-        let next = ReadPage { view, page: 0 };
-        let source = if node == self.deps.node {
-            let reader = self.views.lock().take(view, 0);
-            let closed = || Error::Unavailable(format!("the view of shard {group} was closed"));
-            RowSource::Local(reader.ok_or_else(closed)?)
-        } else {
-            RowSource::Remote(RemoteView { deps: Arc::clone(&self.deps), node, group, next })
-        };
-        Ok((status.position_in(group, slots)?, source))
-    }
-
     /// Returns a position in a shard's log that includes everything acknowledged before the call.
     ///
     /// # Errors
-    /// As [`ShardReplicas::open_view`].
+    /// If no replica answers, or the shard does not have exactly `slots`.
     pub(crate) async fn position_after_barrier(
         &self,
         group: GroupId,
@@ -400,9 +425,15 @@ impl ShardReplicas {
         })
     }
 
+    async fn serve_view(self, request: OpenView) -> Option<OpenedView> {
+        let this = self.clone();
+        let answer = move |shard: LocalShard| this.clone().open_local_view(request, shard);
+        Box::pin(self.deps.shards.call(Recency::Linearizable, &request, answer)).await.ok()
+    }
+
     async fn open_local_view(
         self,
-        pass: Pass,
+        request: OpenView,
         shard: LocalShard,
     ) -> Result<OpenedView, QueryError> {
         let group = self.deps.raft.group(shard.group()).ok_or_else(unavailable)?;
@@ -415,22 +446,21 @@ impl ShardReplicas {
         let status = ReplicaStatus { applied, ..self.local_status(&shard)? };
         // Random, so that no id from before a restart names another view.
         let view = self.deps.entropy.next_u64();
-        self.views.lock().insert(view, 0, PageReader::new(rows, Some(pass)));
+        self.views.lock().insert(view, 0, PageReader::new(rows, request.pass, request.since));
         Ok(OpenedView { view, status })
     }
 
-    async fn serve_page(self, request: ReadPage) -> Result<Option<EncodedPage>, String> {
+    async fn serve_page(self, request: ReadPage) -> Result<EncodedPage, String> {
         let ReadPage { view, page } = request;
         let reader = self.views.lock().take(view, page);
         let mut reader = reader.ok_or_else(|| "the view was closed".to_owned())?;
         let read = blocking(move || (reader.next_page(), reader));
         let (result, reader) = self.deps.background.run(read).await;
-        let Some(Page { rows, bytes_read }) = result.map_err(|error| error.to_string())? else {
-            return Ok(None);
-        };
-        self.views.lock().insert(view, page + 1, reader);
-        let rows = rows.into_iter().map(|(key, value)| (ByteBuf::from(key), ByteBuf::from(value)));
-        Ok(Some(EncodedPage { rows: rows.collect(), bytes_read }))
+        let read = result.map_err(|error| error.to_string())?;
+        if read.end.is_none() {
+            self.views.lock().insert(view, page + 1, reader);
+        }
+        Ok(read.into())
     }
 
     async fn serve_log(self, request: ReadLog) -> Result<Payloads<ByteBuf>, String> {

@@ -5,26 +5,33 @@
 //!
 //! * A backup exists when its manifest does, and the manifest is written last.
 //! * A chunk appears under its name only when it is complete and durable.
-//! * An existing chunk is verified before it is reused, and rewritten if it is corrupt. Chunks of
-//!   asset data are verified on a rotating schedule, see `previous`.
+//! * A chunk is read back after it is written. An existing one with its name is rewritten if it is
+//!   corrupt.
+//! * A chunk that a backup or the scrub cannot read is marked, and no later backup builds on it.
 //! * No chunk that a manifest references is removed, and none at all while there is a manifest that
 //!   the key cannot read.
 
-use std::collections::BTreeSet;
+mod paced;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::backup::{
-    BackupId, BackupTotals, CHUNK_BYTES_MAX, Chunk, ChunkName, ChunkRef, DataChunkRef,
-    MANIFEST_BYTES_MAX, Manifest, decode_chunk, decode_manifest, encode_chunk, encode_manifest,
+    BackupId, BackupTotals, CHUNK_BYTES_MAX, Chunk, ChunkName, ChunkRef, DataChunkRef, IndexEntry,
+    KIND_COMPRESSED, MANIFEST_BYTES_MAX, Manifest, StoredAsset, decode_chunk, decode_manifest,
+    decode_stored_asset, encode_chunk, encode_manifest,
 };
 use ring::digest::{SHA256, digest};
 use store::disk::Disk as _;
 use store::encryption::ContentKey;
 use store::{FileLock, FsDisk, NodeKey};
 
+pub(crate) use self::paced::PacedRepository;
 use super::Error;
 
 pub(crate) const CHUNKS_DIR: &str = "chunks";
@@ -36,20 +43,36 @@ pub(crate) const MANIFEST_FILE: &str = "manifest.json";
 pub(crate) const MAC_FILE: &str = "manifest.mark";
 /// Suffix of a file that is still being written.
 const TEMP_SUFFIX: &str = ".part";
+/// Suffix of an empty file that marks a chunk as damaged. The chunk itself stays, because the mirror
+/// would otherwise delete its intact copy.
+const DAMAGED_SUFFIX: &str = ".damaged";
+const ZSTD_LEVEL: i32 = 1;
 /// A backup leaves a tenth of its disk or `MIN_FREE_BYTES` free, whichever is less, because the
 /// journal may be on the same disk. A tenth is twice the journal's low-space threshold, and 2 GiB
 /// is what a busy hour writes.
 const MIN_FREE_DIVISOR: u64 = 10;
 const MIN_FREE_BYTES: u64 = 2 << 30;
 
-/// A backup directory and its key.
+/// A backup directory and its key. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct BackupRepository {
     root: PathBuf,
-    key: ContentKey,
+    key: Arc<ContentKey>,
+    marks_damage: bool,
+    activity: Arc<Mutex<Activity>>,
+}
+
+/// What a repository handle and its clones have done.
+#[derive(Default)]
+struct Activity {
     /// Directories with new entries that have not been fsynced yet.
     unsynced_dirs: BTreeSet<PathBuf>,
-    totals: BackupTotals,
+    written: BTreeSet<ChunkName>,
+    /// The bytes of chunks read since the last pause.
+    bytes_read: usize,
+    /// How many more files can be written before every write fails.
+    #[cfg(test)]
+    writes_left: Option<usize>,
 }
 
 /// An entry in the list of a directory's backups.
@@ -130,11 +153,11 @@ fn check_id(manifest: Manifest, id: &BackupId, path: &Path) -> Result<Manifest, 
 impl BackupRepository {
     /// Creates a handle for the directory `root` with the backup key `key`.
     pub(crate) fn new(root: PathBuf, key: &NodeKey) -> Self {
-        Self::with_key(root, ContentKey::new(key))
+        Self::with_key(root, Arc::new(ContentKey::new(key)))
     }
 
-    fn with_key(root: PathBuf, key: ContentKey) -> Self {
-        Self { root, key, unsynced_dirs: BTreeSet::new(), totals: BackupTotals::default() }
+    fn with_key(root: PathBuf, key: Arc<ContentKey>) -> Self {
+        Self { root, key, marks_damage: false, activity: Arc::default() }
     }
 
     /// Returns the repository of the log archive, which uses the same key.
@@ -151,9 +174,18 @@ impl BackupRepository {
         &self.root
     }
 
-    /// Returns the totals of the chunks added or reused so far.
-    pub(crate) fn totals(&self) -> BackupTotals {
-        self.totals
+    /// Returns the size of a backup, and of the part that this handle has written.
+    pub(crate) fn totals(&self, manifest: &Manifest) -> Result<BackupTotals, Error> {
+        let mut sizes = BTreeMap::new();
+        self.visit_chunks([manifest], |chunk| _ = sizes.insert(chunk.name, chunk.bytes))?;
+        let activity = self.activity.lock();
+        let new = activity.written.iter().filter_map(|name| sizes.get(name));
+        Ok(BackupTotals {
+            chunks: sizes.len() as u64,
+            bytes: sizes.values().sum(),
+            new_chunks: new.clone().count() as u64,
+            new_bytes: new.sum(),
+        })
     }
 
     /// Creates the directory if needed and locks it exclusively.
@@ -169,45 +201,46 @@ impl BackupRepository {
         })
     }
 
-    /// Encrypts and stores a chunk, unless an intact copy exists.
-    pub(crate) fn put(&mut self, chunk: &Chunk) -> Result<ChunkRef, Error> {
-        let plaintext = encode_chunk(chunk);
+    /// Compresses, encrypts and stores a chunk, unless an intact copy exists.
+    pub(crate) fn put(&self, chunk: &Chunk) -> Result<ChunkRef, Error> {
+        let plaintext = compress(chunk).map_err(Error::io(&self.root))?;
         let name = ChunkName(self.key.chunk_id(&plaintext));
         let ciphertext = self.key.seal(&name.0, &plaintext);
         let bytes = ciphertext.len() as u64;
         assert!(bytes <= CHUNK_BYTES_MAX, "a chunk must not exceed the maximum size");
         let path = self.chunk_path(name);
-        self.totals.chunks += 1;
-        self.totals.bytes += bytes;
         // Encryption is deterministic, so any other content under this name is corruption.
-        let exists = fs::read(&path).is_ok_and(|exists| exists == ciphertext);
-        if !exists {
+        let is_stored = || fs::read(&path).is_ok_and(|stored| stored == ciphertext);
+        if !is_stored() {
             self.check_free_space()?;
             self.write_atomically(&path, &ciphertext)?;
-            self.totals.new_chunks += 1;
-            self.totals.new_bytes += bytes;
+            if !is_stored() {
+                let error =
+                    std::io::Error::other("it does not read back as written: check the disk");
+                return Err(Error::io(&path)(error));
+            }
+            self.activity.lock().written.insert(name);
+        }
+        // An attempt that crashed may have left the file without syncing its directory.
+        self.activity.lock().unsynced_dirs.extend(path.parent().map(Path::to_owned));
+        let marker = self.marker_path(name);
+        if marker.exists() {
+            fs::remove_file(&marker).map_err(Error::io(&marker))?;
         }
         Ok(ChunkRef { name, bytes, sha256: sha256(&ciphertext) })
     }
 
-    /// Returns whether a data chunk of an earlier backup exists with the right length. Does not
+    /// Fails unless a chunk exists with the right length and is not marked as damaged. Does not
     /// read it.
-    pub(crate) fn has_data_chunk(&self, data_chunk: &DataChunkRef) -> bool {
-        fs::metadata(self.chunk_path(data_chunk.name))
-            .is_ok_and(|file| file.len() == data_chunk.bytes)
-    }
-
-    /// Adds reused data chunks to this backup's totals.
-    pub(crate) fn count_reused(&mut self, data_chunks: &[DataChunkRef]) {
-        self.totals.chunks += data_chunks.len() as u64;
-        self.totals.bytes += data_chunks.iter().map(|data_chunk| data_chunk.bytes).sum::<u64>();
-    }
-
-    /// Removes chunks that this backup will not reference from its totals. They stay on the disk
-    /// until the next pruning.
-    pub(crate) fn count_discarded(&mut self, chunks: &[ChunkRef]) {
-        self.totals.chunks -= chunks.len() as u64;
-        self.totals.bytes -= chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
+    pub(crate) fn check_chunk(&self, chunk: &DataChunkRef) -> Result<(), Error> {
+        let path = self.chunk_path(chunk.name);
+        if fs::metadata(&path).map_err(Error::io(&path))?.len() != chunk.bytes {
+            return Err(Error::damaged(path, "its length has changed"));
+        }
+        if self.marker_path(chunk.name).exists() {
+            return Err(Error::damaged(path, "an earlier read failed"));
+        }
+        Ok(())
     }
 
     fn check_free_space(&self) -> Result<(), Error> {
@@ -221,11 +254,13 @@ impl BackupRepository {
         Ok(())
     }
 
-    fn write_atomically(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+    fn write_atomically(&self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
         let dir = path.parent().expect("a backup file has a parent directory");
         fs::create_dir_all(dir).map_err(Error::io(dir))?;
         let temp_path = path.with_extension(&TEMP_SUFFIX[1..]);
         let written = File::create(&temp_path).and_then(|mut file| {
+            #[cfg(test)]
+            self.count_write()?;
             file.write_all(bytes)?;
             file.sync_data()
         });
@@ -239,14 +274,15 @@ impl BackupRepository {
                 _ => Error::io(path)(error),
             });
         }
-        self.unsynced_dirs.insert(dir.to_owned());
+        self.activity.lock().unsynced_dirs.insert(dir.to_owned());
         Ok(())
     }
 
     /// Fsyncs the directories of all files written so far.
-    fn sync_dirs(&mut self) -> Result<(), Error> {
+    fn sync_dirs(&self) -> Result<(), Error> {
         let parents = [self.root.clone(), self.root.join(CHUNKS_DIR)];
-        let dirs = std::mem::take(&mut self.unsynced_dirs).into_iter().chain(parents);
+        let dirs =
+            std::mem::take(&mut self.activity.lock().unsynced_dirs).into_iter().chain(parents);
         for dir in dirs.filter(|dir| dir.exists()) {
             File::open(&dir).and_then(|file| file.sync_all()).map_err(Error::io(&dir))?;
         }
@@ -255,7 +291,7 @@ impl BackupRepository {
 
     /// Makes the chunks durable, then writes the manifest's MAC and the manifest. The backup exists
     /// from then on.
-    pub(crate) fn publish(&mut self, manifest: &Manifest) -> Result<(), Error> {
+    pub(crate) fn publish(&self, manifest: &Manifest) -> Result<(), Error> {
         self.sync_dirs()?;
         let dir = self.root.join(manifest.id.as_str());
         let bytes = encode_manifest(manifest);
@@ -306,16 +342,71 @@ impl BackupRepository {
         self.decrypt(chunk.name, &ciphertext)
     }
 
-    /// Reads and decrypts a chunk of asset data.
-    pub(crate) fn read_data_chunk(&self, data_chunk: &DataChunkRef) -> Result<Bytes, Error> {
-        let ciphertext = self.read_ciphertext(data_chunk.name, data_chunk.bytes)?;
-        match self.decrypt(data_chunk.name, &ciphertext)? {
-            Chunk::AssetData(bytes) => Ok(bytes),
-            _ => Err(Error::damaged(
-                self.chunk_path(data_chunk.name),
-                "it does not contain asset data",
-            )),
+    /// Reads, verifies and decrypts a chunk that another chunk references.
+    pub(crate) fn read(&self, chunk: &DataChunkRef) -> Result<Chunk, Error> {
+        let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes);
+        let result = ciphertext.and_then(|ciphertext| self.decrypt(chunk.name, &ciphertext));
+        if result.is_err() && self.marks_damage {
+            let marker = self.marker_path(chunk.name);
+            File::create(&marker).map_err(Error::io(&marker))?;
         }
+        result
+    }
+
+    /// Reads a chunk of asset data.
+    pub(crate) fn read_data_chunk(&self, chunk: &DataChunkRef) -> Result<Bytes, Error> {
+        match self.read(chunk)? {
+            Chunk::AssetData(bytes) => Ok(bytes),
+            _ => Err(self.wrong_kind(chunk.name, "asset data")),
+        }
+    }
+
+    /// Reads a part of a layer.
+    pub(crate) fn read_changes(
+        &self,
+        chunk: &DataChunkRef,
+    ) -> Result<Vec<(Bytes, Option<Bytes>)>, Error> {
+        match self.read(chunk)? {
+            Chunk::Changes(changes) => Ok(changes),
+            _ => Err(self.wrong_kind(chunk.name, "rows")),
+        }
+    }
+
+    /// Reads a part of a layer's index.
+    pub(crate) fn read_index(&self, chunk: &ChunkRef) -> Result<Vec<IndexEntry>, Error> {
+        match self.get(chunk)? {
+            Chunk::Index(entries) => Ok(entries),
+            _ => Err(self.wrong_kind(chunk.name, "an index")),
+        }
+    }
+
+    /// Returns the chunks of a backup's asset list.
+    pub(crate) fn asset_list_chunks(
+        &self,
+        manifest: &Manifest,
+    ) -> Result<Vec<DataChunkRef>, Error> {
+        let mut chunks: Vec<_> = manifest.assets.chunks.iter().copied().map(Into::into).collect();
+        for index in manifest.assets.layers.iter().flatten() {
+            chunks.extend(self.read_index(index)?.iter().map(|entry| entry.chunk));
+        }
+        Ok(chunks)
+    }
+
+    /// Reads a part of an asset list.
+    pub(crate) fn read_assets(&self, chunk: &DataChunkRef) -> Result<Vec<StoredAsset>, Error> {
+        match self.read(chunk)? {
+            Chunk::Assets(assets) => Ok(assets),
+            Chunk::Changes(entries) => {
+                let values = entries.iter().filter_map(|(_, value)| value.as_deref());
+                let assets: Result<_, _> = values.map(decode_stored_asset).collect();
+                assets.map_err(|error| Error::damaged(self.chunk_path(chunk.name), error))
+            }
+            _ => Err(self.wrong_kind(chunk.name, "an asset list")),
+        }
+    }
+
+    fn wrong_kind(&self, name: ChunkName, expected: &str) -> Error {
+        Error::damaged(self.chunk_path(name), format!("it does not contain {expected}"))
     }
 
     fn read_ciphertext(&self, name: ChunkName, bytes: u64) -> Result<Vec<u8>, Error> {
@@ -326,6 +417,7 @@ impl BackupRepository {
             }
             result => result?,
         };
+        self.activity.lock().bytes_read += ciphertext.len();
         if ciphertext.len() as u64 != bytes {
             let found = format!("it has {} bytes instead of {bytes}", ciphertext.len());
             return Err(Error::damaged(path, found));
@@ -336,7 +428,8 @@ impl BackupRepository {
     fn decrypt(&self, name: ChunkName, ciphertext: &[u8]) -> Result<Chunk, Error> {
         let damaged = |what: &dyn std::fmt::Display| Error::damaged(self.chunk_path(name), what);
         let plaintext = self.key.open(&name.0, ciphertext).map_err(|error| damaged(&error))?;
-        decode_chunk(plaintext).map_err(|error| damaged(&error))
+        let encoded = decompress(plaintext).map_err(|error| damaged(&error))?;
+        decode_chunk(encoded).map_err(|error| damaged(&error))
     }
 
     /// Removes backups of this key until `keep` remain, then every unreferenced chunk. Returns the
@@ -381,7 +474,7 @@ impl BackupRepository {
         if surplus > 0 {
             let retained =
                 readable[surplus..].iter().filter_map(|(_, result)| result.as_ref().ok());
-            self.remove_unreferenced(&self.referenced_chunks(retained)?)?;
+            self.remove_unreferenced(retained)?;
         }
         Ok(surplus)
     }
@@ -392,7 +485,7 @@ impl BackupRepository {
         let kept = readable.iter().filter(|it| it.started_at_ms >= before_ms).count();
         // A crash after the removal of a manifest leaves its chunks.
         if kept == list_ids(&self.root)?.len() && self.root.join(CHUNKS_DIR).exists() {
-            self.remove_unreferenced(&self.referenced_chunks(readable.iter())?)?;
+            self.remove_unreferenced(&readable)?;
         }
         self.prune(kept, 0, u64::MAX)
     }
@@ -402,25 +495,46 @@ impl BackupRepository {
         Ok(list_ids(&self.root)?.iter().filter_map(|id| self.read_manifest(id).ok()).collect())
     }
 
-    /// Returns the names of all chunks that these backups need.
-    fn referenced_chunks<'a>(
-        &self,
-        manifests: impl Iterator<Item = &'a Manifest>,
-    ) -> Result<BTreeSet<ChunkName>, Error> {
-        let mut names = BTreeSet::new();
-        for manifest in manifests {
-            names.extend(manifest.chunks().map(|chunk| chunk.name));
-            for chunk in &manifest.assets.chunks {
-                let Chunk::Assets(assets) = self.get(chunk)? else { continue };
-                let data_chunks =
-                    assets.into_iter().flat_map(|asset| asset.chunks.unwrap_or_default());
-                names.extend(data_chunks.map(|data_chunk| data_chunk.name));
-            }
-        }
-        Ok(names)
+    /// Returns the newest manifest that the key authenticates.
+    pub(crate) fn newest_manifest(&self) -> Result<Option<Manifest>, Error> {
+        Ok(list_ids(&self.root)?.iter().rev().find_map(|id| self.read_manifest(id).ok()))
     }
 
-    fn remove_unreferenced(&self, keep: &BTreeSet<ChunkName>) -> Result<(), Error> {
+    /// Calls `visit` at least once for each chunk that these backups need. Reads only their indexes
+    /// and asset lists.
+    pub(crate) fn visit_chunks<'a>(
+        &self,
+        manifests: impl IntoIterator<Item = &'a Manifest>,
+        mut visit: impl FnMut(DataChunkRef),
+    ) -> Result<(), Error> {
+        let mut read = BTreeSet::new();
+        for manifest in manifests {
+            manifest.chunks().for_each(|chunk| visit((*chunk).into()));
+            for index in manifest.shard_layers().flatten() {
+                if read.insert(index.name) {
+                    self.read_index(index)?.iter().for_each(|entry| visit(entry.chunk));
+                }
+            }
+            for list in self.asset_list_chunks(manifest)? {
+                if read.insert(list.name) {
+                    visit(list);
+                    let assets = self.read_assets(&list)?.into_iter();
+                    assets.filter_map(|asset| asset.chunks).flatten().for_each(&mut visit);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_unreferenced<'a>(
+        &self,
+        retained: impl IntoIterator<Item = &'a Manifest>,
+    ) -> Result<(), Error> {
+        let mut keep = BTreeSet::new();
+        if let Err(error) = self.visit_chunks(retained, |chunk| _ = keep.insert(chunk.name)) {
+            tracing::warn!(%error, "cannot tell which chunks a backup needs: not removing any chunks");
+            return Ok(());
+        }
         let root = self.root.join(CHUNKS_DIR);
         for dir in fs::read_dir(&root).map_err(Error::io(&root))? {
             let dir = dir.map_err(Error::io(&root))?.path();
@@ -429,7 +543,10 @@ impl BackupRepository {
                 let name = path.file_name().and_then(|name| name.to_str());
                 let is_garbage = name.is_some_and(|name| {
                     name.ends_with(TEMP_SUFFIX)
-                        || name.parse().is_ok_and(|name: ChunkName| !keep.contains(&name))
+                        || name
+                            .trim_end_matches(DAMAGED_SUFFIX)
+                            .parse()
+                            .is_ok_and(|name: ChunkName| !keep.contains(&name))
                 });
                 if is_garbage {
                     fs::remove_file(&path).map_err(Error::io(&path))?;
@@ -439,7 +556,11 @@ impl BackupRepository {
         Ok(())
     }
 
-    fn chunk_path(&self, name: ChunkName) -> PathBuf {
+    fn marker_path(&self, name: ChunkName) -> PathBuf {
+        self.chunk_path(name).with_extension(&DAMAGED_SUFFIX[1..])
+    }
+
+    pub(crate) fn chunk_path(&self, name: ChunkName) -> PathBuf {
         let name = name.to_string();
         self.root.join(CHUNKS_DIR).join(&name[..2]).join(name)
     }
@@ -457,6 +578,25 @@ fn effective_time_ms(result: &Result<Manifest, Error>) -> u64 {
 fn first_closely_followed(times: &[u64], min_gap_ms: u64) -> Option<usize> {
     let (_, older) = times.split_last()?;
     older.windows(2).position(|pair| pair[1].abs_diff(pair[0]) < min_gap_ms)
+}
+
+/// Encodes a chunk, and compresses it unless it is asset data, which mostly is compressed already, or
+/// log entries, which are kept only briefly.
+fn compress(chunk: &Chunk) -> std::io::Result<Bytes> {
+    let encoded = encode_chunk(chunk);
+    if matches!(chunk, Chunk::AssetData(_) | Chunk::Entries(_)) {
+        return Ok(encoded);
+    }
+    let frame = zstd::bulk::compress(&encoded, ZSTD_LEVEL)?;
+    Ok([&[KIND_COMPRESSED], &frame[..]].concat().into())
+}
+
+/// Stops one byte after the maximum size of a chunk, which decoding then refuses.
+fn decompress(plaintext: Bytes) -> std::io::Result<Bytes> {
+    let [KIND_COMPRESSED, frame @ ..] = &plaintext[..] else { return Ok(plaintext) };
+    let mut encoded = Vec::new();
+    zstd::Decoder::with_buffer(frame)?.take(CHUNK_BYTES_MAX + 1).read_to_end(&mut encoded)?;
+    Ok(encoded.into())
 }
 
 fn sha256(bytes: &[u8]) -> ChunkName {

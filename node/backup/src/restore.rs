@@ -510,8 +510,8 @@ mod tests {
         let dir = temp_dir.path().join("backups");
         let key = temp_dir.path().join("key");
         fs::write(&key, [1; 32]).expect("writable");
-        let mut repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
-        let mut archive = repo.archive();
+        let repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
+        let archive = repo.archive();
         for at_ms in [90, 200, 250] {
             let segment = manifest(&archive, at_ms, at_ms + 1, 0, Vec::new());
             archive.publish(&segment).expect("written");

@@ -9,6 +9,7 @@
 //! keeps it from delaying messages. If a round takes longer than a day, a warning is logged.
 //! Progress is stored in the tables, and a restart resumes from there.
 
+pub(crate) mod chunks;
 mod journal;
 
 use std::sync::Arc;

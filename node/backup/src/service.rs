@@ -36,7 +36,8 @@ pub use self::repair::BackupExtent;
 use super::capture::{BackupCapture, BackupStart};
 use super::mirror::{self, TransferStats};
 use super::replicas::ShardReplicas;
-use super::repository::{self, BackupRepository, ListedBackup};
+use super::repository::{self, BackupRepository, ListedBackup, PacedRepository};
+use super::scrub::chunks::scrub_step;
 use super::{Error, rfc3339, time};
 
 /// How often the scheduler checks whether a backup is due.
@@ -48,9 +49,11 @@ const OVERSIZED_ARCHIVE_DELAY: Duration = Duration::from_secs(60);
 /// Backoff range for scheduled backups after a failure. It goes up to an hour because each attempt
 /// may read all data.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 30_000..=3_600_000;
-/// How often a backup starts again because a shard was split, and the pause in which the split can
-/// finish.
-const SPLIT_RESTARTS_MAX: u32 = 3;
+/// How often the scrub checks whether a step is due.
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_secs(600);
+/// How often a backup starts again because a shard was split or a chunk is damaged.
+const RESTARTS_MAX: u32 = 3;
+/// The pause in which a split can finish.
 const SPLIT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The dependencies of [`BackupService`].
@@ -211,12 +214,18 @@ impl BackupService {
     async fn take_backup(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
         let start = || BackupStart { id: id.clone(), at_ms };
         let mut result = Box::pin(self.try_take_backup(start())).await;
-        for _ in 0..SPLIT_RESTARTS_MAX {
-            if !matches!(result, Err(Error::LayoutChanged)) {
-                break;
+        for _ in 0..RESTARTS_MAX {
+            match &result {
+                Err(Error::LayoutChanged) => {
+                    tracing::info!(backup = %id, "the backup starts again because a shard was split");
+                    tokio::time::sleep(SPLIT_PAUSE).await;
+                }
+                // The chunk is marked now, so the next attempt does without it.
+                Err(Error::Damaged { what }) => {
+                    tracing::warn!(backup = %id, what, "the backup starts again without a damaged chunk");
+                }
+                _ => break,
             }
-            tracing::info!(backup = %id, "the backup starts again because a shard was split");
-            tokio::time::sleep(SPLIT_PAUSE).await;
             result = Box::pin(self.try_take_backup(start())).await;
         }
         let is_full = matches!(result, Err(Error::DiskFull { .. }));
@@ -235,12 +244,11 @@ impl BackupService {
         let at_ms = self.archive_log().await.unwrap_or(start.at_ms);
         let start = BackupStart { id: start.id, at_ms };
         let repo = self.open_repository().await?;
-        let (lock, mut repo) = blocking(move || (repo.lock(), repo)).await;
+        let (lock, repo) = blocking(move || (repo.lock(), repo)).await;
         let lock = lock?;
         let started = Instant::now();
         let clock = Arc::clone(&self.0.deps.clock);
-        let manifest;
-        (repo, manifest) = capture.run(repo, start, move || clock.now().0).await?;
+        let manifest = capture.run(&repo, start, move || clock.now().0).await?;
         let settings = &self.0.deps.config.backup;
         let keep = settings.keep;
         let min_gap_ms = settings.every_seconds.saturating_mul(1000) / 2;
@@ -368,8 +376,30 @@ impl BackupService {
     }
 
     /// Takes a backup whenever one is due while this node leads the metadata group, and removes
-    /// those that are superseded by later ones on any node.
+    /// those that are superseded by later ones on any node. Also scrubs this node's newest backup.
     pub async fn run_schedule(self) {
+        futures::future::join(Box::pin(self.take_due_backups()), self.scrub_chunks()).await;
+    }
+
+    async fn scrub_chunks(&self) {
+        let deps = &self.0.deps;
+        loop {
+            tokio::time::sleep(SCRUB_POLL_INTERVAL).await;
+            if self.is_running() || self.status().newest_at_ms.is_none() {
+                continue;
+            }
+            let step = async {
+                let repo = self.open_repository().await?;
+                let mut paced = PacedRepository::new(&repo, deps.config.backup.bytes_per_second);
+                scrub_step(&mut paced, deps.clock.now().0).await
+            };
+            if let Err(error) = Box::pin(step).await {
+                tracing::warn!(%error, "cannot scrub the newest backup; trying again later");
+            }
+        }
+    }
+
+    async fn take_due_backups(&self) {
         let interval = Duration::from_secs(self.0.deps.config.backup.every_seconds);
         // Publish the metrics for existing backups right away, also on nodes that take none.
         let _ = self.load_backup_times().await;
@@ -501,7 +531,6 @@ fn report_success(manifest: &Manifest, pruned: usize, took: Duration) {
     set_newest_gauge(Some(manifest.started_at_ms), true);
     metrics::histogram!("synod_backup_seconds").record(took.as_secs_f64());
     let reread = manifest.assets.reread;
-    metrics::counter!("synod_backup_chunks_reread_total").increment(reread.chunks);
     metrics::counter!("synod_backup_assets_damaged_total").increment(reread.damaged);
     if manifest.assets.missing > 0 {
         tracing::warn!(

@@ -4,7 +4,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use chat::{AssetId, Digest};
 use prost::Message as _;
 
-use super::manifest::{CHUNK_BYTES_MAX, ChunkName};
+use super::manifest::{CHUNK_BYTES_MAX, ChunkName, ChunkRef};
 use super::v1;
 use crate::DecodeError;
 
@@ -12,18 +12,37 @@ const KIND_ROWS: u8 = 1;
 const KIND_ASSETS: u8 = 2;
 const KIND_ASSET_DATA: u8 = 3;
 const KIND_ENTRIES: u8 = 4;
+const KIND_CHANGES: u8 = 5;
+const KIND_INDEX: u8 = 6;
+/// The kind byte before a zstd frame that holds an encoded chunk. Decompress it for [`decode_chunk`].
+pub const KIND_COMPRESSED: u8 = 7;
 
 /// The decoded content of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Chunk {
     /// Table rows as key-value pairs, sorted by key.
     Rows(Vec<(Bytes, Bytes)>),
-    /// A list of assets, sorted by the key of their record.
+    /// A list of assets, sorted by the key of their record. Only version 0.1 writes it.
     Assets(Vec<StoredAsset>),
     /// A range of an asset's data.
     AssetData(Bytes),
     /// Raft log entries of shards. The entries of each group are in log order.
     Entries(Vec<ArchivedEntry>),
+    /// A part of a layer: keys in ascending order, each with its value or `None` for a tombstone.
+    Changes(Vec<(Bytes, Option<Bytes>)>),
+    /// Consecutive parts of a layer.
+    Index(Vec<IndexEntry>),
+}
+
+/// Locates one [`Chunk::Changes`] of a layer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IndexEntry {
+    /// The chunk.
+    pub chunk: DataChunkRef,
+    /// Its lowest key.
+    pub first_key: Bytes,
+    /// Its highest key.
+    pub last_key: Bytes,
 }
 
 /// An entry of a shard's Raft log in the log archive.
@@ -51,13 +70,19 @@ pub struct StoredAsset {
     pub chunks: Option<Vec<DataChunkRef>>,
 }
 
-/// A reference to a chunk of asset data.
+/// A reference from one chunk to another, which holds asset data or a part of a layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataChunkRef {
     /// The chunk's name.
     pub name: ChunkName,
     /// The size of the chunk's file in bytes.
     pub bytes: u64,
+}
+
+impl From<ChunkRef> for DataChunkRef {
+    fn from(chunk: ChunkRef) -> Self {
+        Self { name: chunk.name, bytes: chunk.bytes }
+    }
 }
 
 /// Encodes a chunk. The result is not encrypted yet.
@@ -85,6 +110,21 @@ pub fn encode_chunk(chunk: &Chunk) -> Bytes {
             };
             let entries = entries.iter().map(entry).collect();
             prefix_with_kind(KIND_ENTRIES, &v1::Entries { entries }.encode_to_vec())
+        }
+        Chunk::Changes(changes) => {
+            let changes =
+                changes.iter().cloned().map(|(key, value)| v1::Change { key, value }).collect();
+            prefix_with_kind(KIND_CHANGES, &v1::Changes { changes }.encode_to_vec())
+        }
+        Chunk::Index(entries) => {
+            let entry = |entry: &IndexEntry| v1::IndexEntry {
+                name: Bytes::copy_from_slice(&entry.chunk.name.0),
+                bytes: entry.chunk.bytes,
+                first_key: entry.first_key.clone(),
+                last_key: entry.last_key.clone(),
+            };
+            let entries = entries.iter().map(entry).collect();
+            prefix_with_kind(KIND_INDEX, &v1::Index { entries }.encode_to_vec())
         }
     }
 }
@@ -131,8 +171,46 @@ pub fn decode_chunk(bytes: Bytes) -> Result<Chunk, DecodeError> {
                 |v1::Entry { group, index, payload }| ArchivedEntry { group, index, payload };
             Ok(Chunk::Entries(entries.entries.into_iter().map(entry).collect()))
         }
+        KIND_CHANGES => decode_changes(body),
+        KIND_INDEX => decode_index(body),
         kind => Err(DecodeError::new("chunk.kind", format!("unknown chunk kind {kind}"))),
     }
+}
+
+fn decode_changes(body: Bytes) -> Result<Chunk, DecodeError> {
+    const FIELD: &str = "chunk.changes";
+    let changes = v1::Changes::decode(body).map_err(DecodeError::for_field(FIELD))?.changes;
+    if !changes.is_sorted_by(|a, b| a.key < b.key) {
+        return Err(DecodeError::new(FIELD, "keys are not in ascending order"));
+    }
+    Ok(Chunk::Changes(changes.into_iter().map(|change| (change.key, change.value)).collect()))
+}
+
+fn decode_index(body: Bytes) -> Result<Chunk, DecodeError> {
+    const FIELD: &str = "chunk.index";
+    let index = v1::Index::decode(body).map_err(DecodeError::for_field(FIELD))?;
+    let mut entries = Vec::new();
+    for v1::IndexEntry { name, bytes, first_key, last_key } in index.entries {
+        let name =
+            name[..].try_into().map_err(|_| DecodeError::new(FIELD, "invalid chunk name"))?;
+        let chunk = DataChunkRef { name: ChunkName(name), bytes };
+        entries.push(IndexEntry { chunk, first_key, last_key });
+    }
+    Ok(Chunk::Index(entries))
+}
+
+/// Encodes a value of the asset list. Its key is that of the asset's record.
+#[must_use]
+pub fn encode_stored_asset(stored: &StoredAsset) -> Bytes {
+    asset_to_wire(stored).encode_to_vec().into()
+}
+
+/// Decodes a value of the asset list.
+///
+/// # Errors
+/// [`DecodeError`] if it is malformed.
+pub fn decode_stored_asset(value: &[u8]) -> Result<StoredAsset, DecodeError> {
+    asset_from_wire(&v1::Asset::decode(value).map_err(DecodeError::for_field("chunk.assets"))?)
 }
 
 fn asset_to_wire(stored: &StoredAsset) -> v1::Asset {

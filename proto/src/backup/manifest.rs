@@ -15,10 +15,12 @@ use crate::DecodeError;
 
 /// Identifies the manifest format.
 pub const SCHEMA: &str = "synod/backup/v1";
-/// The only format version that this build reads and writes.
-pub const FORMAT_VERSION: u32 = 7;
-/// Maximum size of a manifest, which is read into memory at once. Enough for about 300,000 chunks,
-/// or 300 GB of rows.
+/// The format version that this build writes.
+pub const FORMAT_VERSION: u32 = 8;
+/// The format version of Synod 0.1, which this build reads too. Its rows must be converted.
+pub const FORMAT_VERSION_0_1: u32 = 7;
+/// Maximum size of a manifest, which is read into memory at once. Enough for about 200,000 index
+/// chunks, each of which lists about a thousand chunks of rows.
 pub const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 /// Maximum size of an encrypted chunk. A chunk holds at least one row, and a row can be 16 MiB.
 pub const CHUNK_BYTES_MAX: u64 = 32 << 20;
@@ -67,8 +69,59 @@ pub struct GroupSection {
     pub users_index: u64,
     /// The number of rows.
     pub rows: u64,
-    /// The row chunks: conversations and the outbox first, then users and assets.
+    /// The row chunks of group 0. Version 0.1 also lists those of a shard here: conversations and
+    /// the outbox first, then users and assets.
     pub chunks: Vec<ChunkRef>,
+    /// The rows of a shard. Absent for group 0, in the log archive and in version 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<ShardRows>,
+}
+
+/// The index chunks of one layer, in key order. A layer is a sorted run of rows and tombstones.
+/// Layers are listed oldest first, and the newest one that has a key decides its value.
+pub type LayerRef = Vec<ChunkRef>;
+
+/// The rows of a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardRows {
+    /// The state at [`GroupSection::index`], if its replica can list the changes since.
+    pub source: Option<SourceCheckpoint>,
+    /// The replica's checksum of its rows at that index: of `conversations` and `base_users`.
+    pub checksum: u64,
+    /// Conversations and the group's own state, at that index.
+    pub conversations: Vec<LayerRef>,
+    /// The other rows at that index. The next backup continues from them.
+    pub base_users: UserLayers,
+    /// The other rows at [`GroupSection::users_index`], which are the ones restored. They share
+    /// most chunks with `base_users`.
+    pub users: UserLayers,
+}
+
+/// The rows of a shard that conversations refer to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserLayers {
+    /// Accounts and all that belongs to them.
+    pub accounts: Vec<LayerRef>,
+    /// The records of assets.
+    pub assets: Vec<LayerRef>,
+}
+
+impl UserLayers {
+    /// Returns the layers of both kinds, which have no key in common.
+    pub fn layers(&self) -> impl Iterator<Item = &LayerRef> {
+        self.accounts.iter().chain(&self.assets)
+    }
+}
+
+/// A checkpoint of one node's tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceCheckpoint {
+    /// The node.
+    pub node: u64,
+    /// Tells these tables from all others.
+    pub incarnation: u64,
+    /// The number of batches that had been written to them.
+    pub generation: u64,
 }
 
 /// The manifest's section for assets.
@@ -80,21 +133,23 @@ pub struct AssetSection {
     pub bytes: u64,
     /// The number of assets whose data no node had.
     pub missing: u64,
-    /// The result of re-reading asset data that earlier backups wrote.
+    /// The result of checking the chunks that earlier backups wrote.
     #[serde(default, skip_serializing_if = "RereadStats::is_default")]
     pub reread: RereadStats,
-    /// The chunks that list the assets.
+    /// The chunks that list the assets in version 0.1.
     pub chunks: Vec<ChunkRef>,
+    /// The asset list. No asset is in two layers, and there are no tombstones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub layers: Vec<LayerRef>,
 }
 
-/// Statistics on the asset data of earlier backups that this backup re-read to detect corruption.
-/// Every data chunk becomes due for this periodically.
+/// Statistics of the scrub, which re-reads every chunk periodically to detect corruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RereadStats {
     /// All chunks due by this time were re-read, in milliseconds since the Unix epoch. 0 if the
-    /// backup was written by a build that does not re-read.
+    /// scrub had not started.
     pub until_ms: u64,
-    /// The number of chunks re-read.
+    /// The number of chunks re-read in this directory by then.
     pub chunks: u64,
     /// The number of assets that had a corrupt chunk and had to be copied again.
     pub damaged: u64,
@@ -125,7 +180,7 @@ pub struct BackupTotals {
 pub struct Manifest {
     /// Always [`SCHEMA`].
     pub schema: String,
-    /// Always [`FORMAT_VERSION`].
+    /// [`FORMAT_VERSION`] or [`FORMAT_VERSION_0_1`].
     pub version: u32,
     /// The backup's id.
     pub id: BackupId,
@@ -160,11 +215,18 @@ impl Manifest {
         self.groups.iter().find(|section| section.group == group)
     }
 
-    /// Returns every chunk that the manifest lists directly. Asset data chunks are not included:
-    /// they are listed in the asset list chunks.
+    /// Returns the layers of all shards.
+    pub fn shard_layers(&self) -> impl Iterator<Item = &LayerRef> {
+        self.groups.iter().flat_map(|section| &section.shard).flat_map(|rows| {
+            rows.conversations.iter().chain(rows.base_users.layers()).chain(rows.users.layers())
+        })
+    }
+
+    /// Returns every chunk that the manifest lists directly, but not those that these refer to.
     pub fn chunks(&self) -> impl Iterator<Item = &ChunkRef> {
         let rows = self.groups.iter().flat_map(|section| &section.chunks);
-        rows.chain(&self.assets.chunks).chain(&self.log)
+        let indexes = self.shard_layers().chain(&self.assets.layers).flatten();
+        rows.chain(indexes).chain(&self.assets.chunks).chain(&self.log)
     }
 
     fn validate(&self) -> Result<(), DecodeError> {
@@ -209,7 +271,7 @@ pub fn decode_manifest(bytes: &[u8]) -> Result<Manifest, DecodeError> {
     // field.
     let found: Version =
         crate::json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
-    if found.schema != SCHEMA || found.version != FORMAT_VERSION {
+    if found.schema != SCHEMA || ![FORMAT_VERSION, FORMAT_VERSION_0_1].contains(&found.version) {
         let found = format!(
             "found {} version {}, expected {SCHEMA} version {FORMAT_VERSION}: use the release \
              that wrote it",
@@ -314,6 +376,7 @@ mod tests {
             users_index: 8,
             rows: 5,
             chunks: vec![chunk],
+            shard: None,
         };
         Manifest {
             schema: SCHEMA.into(),

@@ -1,126 +1,135 @@
-//! Builds the asset list of a backup, reusing the data chunks that the previous backup wrote.
+//! Updates the previous backup's asset list, and reuses the data chunks that it names. All calls
+//! block on the disk.
 //!
-//! An existing chunk is only checked by its length until it is due for rereading, see
-//! [`PreviousBackup::is_due`]. If a reread finds it damaged, its asset is copied again.
+//! The list and the asset records have the same keys, so this is a merge join and neither is fully
+//! in memory. Every change erases the former entry, so no asset is in two layers.
 
 use chat::{Asset, AssetId};
-use proto::backup::{AssetSection, Chunk, DataChunkRef, RereadStats, StoredAsset};
-use runtime::blocking::blocking;
+use proto::backup::{
+    AssetSection, LayerRef, StoredAsset, decode_stored_asset, encode_stored_asset,
+};
+use proto::{keys, row};
+use store::tables::{Row, RowChange};
 
-use super::{ByteRateLimiter, ChunkWriter};
+use super::undecodable_row;
 use crate::Error;
-use crate::previous::PreviousBackup;
+use crate::layers::{LayerUpdate, Layers, MergedLayers};
+use crate::repository::BackupRepository;
 
-/// The asset section of a manifest under construction, and the entries not yet written to a chunk.
+/// An asset list under construction. Assets must be given in the order of their keys.
 pub(super) struct AssetListBuilder {
-    pub(super) section: AssetSection,
-    pub(super) assets: Vec<StoredAsset>,
-    previous: PreviousBackup,
+    repo: BackupRepository,
+    section: AssetSection,
+    update: LayerUpdate,
+    previous: MergedLayers,
+    /// The first entry of `previous` that no record has been compared with.
+    unmatched: Option<Row>,
 }
 
 impl AssetListBuilder {
-    /// Creates an empty list that reuses the chunks of `previous`.
-    pub(super) fn new(previous: PreviousBackup) -> Self {
-        let reread = RereadStats { until_ms: previous.until_ms(), ..RereadStats::default() };
-        let section = AssetSection { reread, ..AssetSection::default() };
-        Self { section, assets: Vec::new(), previous }
+    /// Starts from the `previous` list. The assets in its damaged parts are copied again.
+    pub(super) fn new(repo: &BackupRepository, previous: &[LayerRef]) -> Result<Self, Error> {
+        let mut layers = Layers::load(repo, previous).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the previous backup's asset list: copying all assets");
+            Layers::default()
+        });
+        layers.drop_damaged_chunks(repo);
+        let mut previous = layers.rows(repo);
+        let unmatched = previous.next_row()?;
+        let update = LayerUpdate::new(repo, layers);
+        Ok(Self {
+            repo: repo.clone(),
+            section: AssetSection::default(),
+            update,
+            previous,
+            unmatched,
+        })
     }
 
-    /// Returns the previous backup's chunks for this asset if they are all present and those due
-    /// for rereading are intact. Assets are immutable, so the chunks can be reused.
-    pub(super) async fn find_reusable(
+    /// Returns the next of the asset `records` whose data is not stored. The caller must
+    /// [add](Self::add) it.
+    pub(super) fn next_to_copy(
         &mut self,
-        id: AssetId,
-        asset: &Asset,
-        writer: ChunkWriter,
-        limiter: &mut ByteRateLimiter,
-    ) -> (Option<Vec<DataChunkRef>>, ChunkWriter) {
-        let mut previous = std::mem::take(&mut self.previous);
-        let sha256 = asset.sha256;
-        let size = asset.size;
-        let (found, previous, mut writer) = blocking(move || {
-            let stored = previous.find(&writer.repo, id);
-            let same = stored.filter(|stored| stored.sha256 == sha256 && stored.size == size);
-            let data_chunks = same.and_then(|stored| stored.chunks);
-            let existing = data_chunks.filter(|data_chunks| {
-                data_chunks.iter().all(|data_chunk| writer.repo.has_data_chunk(data_chunk))
-            });
-            (existing, previous, writer)
-        })
-        .await;
-        self.previous = previous;
-        let Some(data_chunks) = found else { return (None, writer) };
-        let is_due = |data_chunk: &DataChunkRef| self.previous.is_due(data_chunk);
-        let due: Vec<DataChunkRef> = data_chunks.iter().copied().filter(is_due).collect();
-        for data_chunk in due {
-            let (result, returned) =
-                blocking(move || (writer.repo.read_data_chunk(&data_chunk), writer)).await;
-            writer = returned;
-            self.section.reread.chunks += 1;
-            limiter.throttle(usize::try_from(data_chunk.bytes).unwrap_or(usize::MAX)).await;
-            if result.is_err() {
-                tracing::warn!(
-                    asset = %id,
-                    chunk = %data_chunk.name,
-                    "a chunk in the backup directory is damaged: copying its asset again"
-                );
-                self.section.reread.damaged += 1;
-                return (None, writer);
+        records: &mut MergedLayers,
+    ) -> Result<Option<(AssetId, Asset)>, Error> {
+        while let Some((key, value)) = records.next_row()? {
+            let id = keys::decode_asset(&key).map_err(|error| undecodable_row(&error))?;
+            let asset = row::decode_asset(&value).map_err(|error| undecodable_row(&error))?;
+            if !self.reuse(&key, &asset)? {
+                return Ok(Some((id, asset)));
             }
         }
-        writer.repo.count_reused(&data_chunks);
-        (Some(data_chunks), writer)
+        Ok(None)
     }
 
-    /// Writes the buffered entries as one chunk.
-    pub(super) async fn flush(&mut self, writer: ChunkWriter) -> Result<ChunkWriter, Error> {
-        let assets = std::mem::take(&mut self.assets);
-        if assets.is_empty() {
-            return Ok(writer);
+    /// Keeps an asset's entry if all its chunks are there. Assets are immutable.
+    fn reuse(&mut self, key: &[u8], asset: &Asset) -> Result<bool, Error> {
+        self.remove_while(|listed| listed < key)?;
+        let Some((_, value)) = self.unmatched.take_if(|(listed, _)| listed == key) else {
+            return Ok(false);
+        };
+        self.unmatched = self.previous.next_row()?;
+        let stored = decode_stored_asset(&value).ok();
+        let same = stored.filter(|it| it.sha256 == asset.sha256 && it.size == asset.size);
+        let Some(chunks) = same.and_then(|stored| stored.chunks) else { return Ok(false) };
+        if let Err(error) = chunks.iter().try_for_each(|chunk| self.repo.check_chunk(chunk)) {
+            tracing::warn!(%error, "a chunk in the backup directory is damaged: copying its asset again");
+            self.section.reread.damaged += 1;
+            return Ok(false);
         }
-        let (put, writer) = writer.put(Chunk::Assets(assets)).await?;
-        self.section.chunks.push(put);
-        Ok(writer)
+        self.section.count += 1;
+        self.section.bytes += asset.size;
+        Ok(true)
+    }
+
+    /// Adds or replaces an entry. An asset `is_missing` if it should have had data.
+    pub(super) fn add(&mut self, stored: &StoredAsset, is_missing: bool) -> Result<(), Error> {
+        self.section.count += 1;
+        self.section.bytes += stored.size;
+        self.section.missing += u64::from(is_missing);
+        let value = Some(encode_stored_asset(stored));
+        self.update.write(RowChange { key: keys::asset(stored.asset), value }, true)
+    }
+
+    /// Removes the next entries, which belong to deleted assets.
+    fn remove_while(&mut self, is_deleted: impl Fn(&[u8]) -> bool) -> Result<(), Error> {
+        while let Some((key, _)) = self.unmatched.take_if(|(key, _)| is_deleted(key)) {
+            self.update.write(RowChange { key, value: None }, true)?;
+            self.unmatched = self.previous.next_row()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the counts of the list, and its layers.
+    pub(super) fn finish(mut self) -> Result<(AssetSection, Layers), Error> {
+        self.remove_while(|_| true)?;
+        Ok((self.section, self.update.finish()?))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::fs;
 
-    use bytes::Bytes;
     use chat::{Digest, Timestamp, UserId};
-    use proto::backup::Manifest;
+    use proto::backup::{Chunk, Manifest};
     use store::NodeKey;
 
     use super::*;
-    use crate::chunker::RowChunker;
-    use crate::previous::REREAD_CYCLE_MS;
     use crate::replay::tests::manifest;
-    use crate::repository::{BackupRepository, CHUNKS_DIR};
+    use crate::scrub::chunks::tests::scrub_for_a_cycle;
 
-    /// The end of the earlier backup's reread interval.
-    const REREAD_UNTIL_MS: u64 = 5 * REREAD_CYCLE_MS;
+    fn data(number: u8) -> Chunk {
+        Chunk::AssetData(vec![number; 5].into())
+    }
 
-    #[tokio::test]
-    async fn corrupt_chunk_is_not_reused_once_it_is_reread() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut repo = BackupRepository::new(dir.path().to_owned(), &NodeKey::from_bytes([1; 32]));
-        let put = repo.put(&Chunk::AssetData(Bytes::from_static(b"bytes"))).expect("written");
-        let data_chunk = DataChunkRef { name: put.name, bytes: put.bytes };
-        let id = AssetId::new([1; 16]);
-        let sha256 = Digest([0; 32]);
-        let stored = StoredAsset { asset: id, size: 5, sha256, chunks: Some(vec![data_chunk]) };
-        let chunks = vec![repo.put(&Chunk::Assets(vec![stored])).expect("written")];
-        let reread = RereadStats { until_ms: REREAD_UNTIL_MS, ..RereadStats::default() };
-        let assets = AssetSection { reread, chunks, ..AssetSection::default() };
-        let empty = manifest(&repo, REREAD_UNTIL_MS, REREAD_UNTIL_MS + 1, 0, Vec::new());
-        let earlier = Manifest { assets, ..empty };
-        repo.publish(&earlier).expect("written");
+    /// Publishes the only backup, which has these assets. Returns the ones that it had to copy.
+    fn back_up(repo: &BackupRepository, numbers: &[u8]) -> Vec<u8> {
         let asset = Asset {
             owner: UserId::parse("anna").expect("valid"),
             size: 5,
-            sha256,
+            sha256: Digest([0; 32]),
             name: String::new(),
             media_type: String::new(),
             created_at: Timestamp(1),
@@ -129,35 +138,58 @@ mod tests {
             holds: Default::default(),
             withdrawn: false,
         };
-        let found = async |now_ms| {
-            let mut asset_list = AssetListBuilder::new(PreviousBackup::open_newest(&repo, now_ms));
-            let repo = repo.clone();
-            let chunker = RowChunker::default();
-            let writer = ChunkWriter { repo, chunker, chunks: Vec::new(), rows: 0 };
-            let found = asset_list
-                .find_reusable(id, &asset, writer, &mut ByteRateLimiter::new(u64::MAX))
-                .await
-                .0;
-            let RereadStats { until_ms, chunks: data_chunks, damaged } = asset_list.section.reread;
-            assert_eq!(until_ms, now_ms, "the next backup continues from this time");
-            (found.is_some(), data_chunks, damaged)
-        };
-        assert_eq!(found(REREAD_UNTIL_MS).await, (true, 0, 0));
-        assert_eq!(
-            found(REREAD_UNTIL_MS + REREAD_CYCLE_MS).await,
-            (true, 1, 0),
-            "the reread chunk is intact"
-        );
-        let name = data_chunk.name.to_string();
-        let path = dir.path().join(CHUNKS_DIR).join(&name[..2]).join(name);
-        let mut corrupted = fs::read(&path).expect("a file");
-        corrupted[0] ^= 1;
-        fs::write(&path, corrupted).expect("writable");
-        assert_eq!(
-            found(REREAD_UNTIL_MS).await,
-            (true, 0, 0),
-            "the length check misses the corruption"
-        );
-        assert_eq!(found(REREAD_UNTIL_MS + REREAD_CYCLE_MS).await, (false, 1, 1));
+        let mut records = LayerUpdate::new(repo, Layers::default());
+        for key in
+            BTreeSet::from_iter(numbers.iter().map(|it| keys::asset(AssetId::new([*it; 16]))))
+        {
+            records
+                .write(RowChange { key, value: Some(row::encode_asset(&asset)) }, false)
+                .unwrap();
+        }
+        let mut records = records.finish().unwrap().rows(repo);
+        let previous = repo.newest_manifest().unwrap();
+        let at_ms = previous.as_ref().map_or(100, |it| it.started_at_ms + 1);
+        let previous = previous.map(|it| it.assets.layers).unwrap_or_default();
+        let mut list = AssetListBuilder::new(repo, &previous).unwrap();
+        let mut copied = Vec::new();
+        while let Some((id, asset)) = list.next_to_copy(&mut records).unwrap() {
+            let number = id.as_bytes()[15];
+            let chunks = Some(vec![repo.put(&data(number)).unwrap().into()]);
+            list.add(&StoredAsset { asset: id, size: 5, sha256: asset.sha256, chunks }, false)
+                .unwrap();
+            copied.push(number);
+        }
+        let (section, layers) = list.finish().unwrap();
+        assert_eq!(section.count, numbers.len() as u64);
+        let assets = AssetSection { layers: layers.save(repo).unwrap(), ..section };
+        repo.publish(&Manifest { assets, ..manifest(repo, at_ms, at_ms, 0, Vec::new()) }).unwrap();
+        repo.prune(1, 0, u64::MAX).unwrap();
+        copied.sort_unstable();
+        copied
+    }
+
+    #[test]
+    fn only_new_assets_are_copied_and_deleted_ones_are_rotated_out() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let repo = BackupRepository::new(dir.path().to_owned(), &NodeKey::from_bytes([1; 32]));
+        assert_eq!(back_up(&repo, &[1, 3, 5]), [1, 3, 5]);
+        assert_eq!(back_up(&repo, &[1, 2, 3, 4, 5]), [2, 4]);
+        let paths = [1, 2, 3, 4, 5].map(|it| repo.chunk_path(repo.put(&data(it)).unwrap().name));
+        assert!(back_up(&repo, &[3, 4]).is_empty());
+        assert_eq!(paths.map(|path| path.exists()), [false, false, true, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn corrupt_chunk_is_not_reused_once_it_is_reread() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let repo = BackupRepository::new(dir.path().to_owned(), &NodeKey::from_bytes([1; 32]));
+        back_up(&repo, &[1, 2]);
+        let chunk = repo.put(&data(2)).unwrap();
+        fs::write(repo.chunk_path(chunk.name), vec![0; chunk.bytes as usize]).unwrap();
+        assert!(back_up(&repo, &[1, 2]).is_empty(), "a backup checks only the length");
+        scrub_for_a_cycle(&repo).await;
+        assert_eq!(back_up(&repo, &[1, 2]), [2]);
+        assert_eq!(repo.get(&chunk).unwrap(), data(2));
+        assert!(back_up(&repo, &[1, 2]).is_empty());
     }
 }

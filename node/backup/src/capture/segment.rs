@@ -10,28 +10,27 @@
 //! has the new group, and the new group's entries follow its parent's.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{Asset, AssetCommand, AssetId, Timestamp};
 use cluster_config::GroupId;
 use futures::future::try_join_all;
-use proto::backup::{ArchivedEntry, AssetSection, Chunk, GroupSection, Manifest};
+use proto::backup::{ArchivedEntry, AssetSection, Chunk, ChunkRef, GroupSection, Manifest};
 use proto::{Command, DecodeError};
 use raft::FatalError;
 use runtime::blocking::blocking;
+use runtime::byte_rate::ByteRateLimiter;
 use runtime::upgrade::is_simulated_command;
 use shard::meta::audit_log::MetaView;
 
 use super::{
-    AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter, copy_rows,
+    AssetListBuilder, BackupCapture, BackupStart, copy_meta_rows, finish_asset_list, section_at,
+    with_totals,
 };
 use crate::Error;
 use crate::archive::ArchiveSegment;
-use crate::chunker::RowChunker;
-use crate::previous::PreviousBackup;
-use crate::replicas::{AppliedPosition, PageReader, RowSource};
-use crate::repository::BackupRepository;
+use crate::replicas::AppliedPosition;
+use crate::repository::{BackupRepository, PacedRepository};
 
 /// A chunk is written once this many bytes of entries are buffered. The last read can add as much
 /// again, or one large entry.
@@ -42,7 +41,8 @@ const AUDIT_OVERLAP_MS: u64 = 60_000;
 
 /// Collects log entries into chunks.
 struct EntryWriter {
-    writer: ChunkWriter,
+    repo: BackupRepository,
+    chunks: Vec<ChunkRef>,
     buffered: Vec<ArchivedEntry>,
     bytes: usize,
     /// The assets created by the entries so far.
@@ -59,11 +59,11 @@ impl BackupCapture {
     /// a new series. That series is replayable from the next backup on.
     pub(crate) async fn capture_segment(
         &self,
-        repo: BackupRepository,
+        repo: &BackupRepository,
         previous: Option<&Manifest>,
         at_ms: u64,
         now_ms: impl Fn() -> u64,
-    ) -> Result<(BackupRepository, Manifest), Error> {
+    ) -> Result<Manifest, Error> {
         let conversations = self.shard_positions().await?;
         let users = self.shard_positions().await?;
         let meta = self.meta_group_after_barrier().await?.status();
@@ -75,38 +75,34 @@ impl BackupCapture {
             section_at(*id, &shard.slots, conversations, users)
         });
         let mut groups: Vec<GroupSection> = ends.collect();
-        let chunker = RowChunker::default();
-        let chunks = Vec::new();
-        let writer = ChunkWriter { repo, chunker, chunks, rows: 0 };
-        let assets = BTreeMap::new();
-        let split_off = BTreeMap::new();
-        let mut entries = EntryWriter { writer, buffered: Vec::new(), bytes: 0, assets, split_off };
-        let mut limiter = ByteRateLimiter::new(self.bytes_per_second);
+        let mut entries = EntryWriter {
+            repo: repo.clone(),
+            chunks: Vec::new(),
+            buffered: Vec::new(),
+            bytes: 0,
+            assets: BTreeMap::new(),
+            split_off: BTreeMap::new(),
+        };
+        let mut paced = PacedRepository::new(repo, self.bytes_per_second);
         let mut since_ms = at_ms;
         if let Some(previous) = previous {
             let is_complete;
             (is_complete, entries) =
-                Box::pin(self.copy_entries(previous, &mut groups, entries, &mut limiter)).await?;
+                Box::pin(self.copy_entries(previous, &mut groups, entries, &mut paced.limiter))
+                    .await?;
             let same_series = ArchiveSegment::parse(previous.id.clone()).filter(|_| is_complete);
             since_ms = same_series.map_or(at_ms, |previous| previous.since_ms);
         }
-        let EntryWriter { mut writer, assets, .. } = entries;
-        let log = std::mem::take(&mut writer.chunks);
+        let EntryWriter { chunks: log, assets, .. } = entries;
         let config = proto::cluster::encode_cluster_config(&config);
         let previous_at_ms = previous.map_or(at_ms, |previous| previous.started_at_ms);
         let audit_since_ms = previous_at_ms.saturating_sub(AUDIT_OVERLAP_MS);
         let rows = Box::new(MetaView::open(&*self.tables, Some(config), audit_since_ms)?);
-        let source = RowSource::Local(PageReader::new(rows, None));
-        let (copied, mut writer) = copy_rows(source, writer, &mut limiter).await;
-        copied?;
-        let rows = std::mem::take(&mut writer.rows);
-        let chunks = std::mem::take(&mut writer.chunks);
-        let cluster = section_at(GroupId::META, &(0..0), &meta, &meta);
-        groups.insert(0, GroupSection { rows, chunks, ..cluster });
-        let (assets, writer) = self.capture_new_assets(assets, writer, &mut limiter).await?;
+        groups.insert(0, copy_meta_rows(rows, meta, &mut paced).await?);
+        let assets = Box::pin(self.capture_new_assets(assets, &mut paced)).await?;
         let id = ArchiveSegment::new(since_ms, at_ms, self.node).id;
-        let manifest = self.base_manifest(BackupStart { id, at_ms }, ended_at_ms, &writer.repo);
-        Ok((writer.repo, Manifest { groups, assets, log, ..manifest }))
+        let manifest = self.base_manifest(BackupStart { id, at_ms }, ended_at_ms, repo);
+        with_totals(Manifest { groups, assets, log, ..manifest }, &mut paced).await
     }
 
     /// Returns the position of every shard after a linearizable read.
@@ -157,15 +153,15 @@ impl BackupCapture {
     async fn capture_new_assets(
         &self,
         assets: BTreeMap<AssetId, Asset>,
-        mut writer: ChunkWriter,
-        limiter: &mut ByteRateLimiter,
-    ) -> Result<(AssetSection, ChunkWriter), Error> {
-        let mut asset_list = AssetListBuilder::new(PreviousBackup::default());
+        paced: &mut PacedRepository,
+    ) -> Result<AssetSection, Error> {
+        let mut list = AssetListBuilder::new(&paced.repo, &[])?;
+        let mut assets = Vec::from_iter(assets);
+        assets.sort_by_cached_key(|(id, _)| proto::keys::asset(*id));
         for (id, asset) in assets {
-            writer = self.capture_asset(id, asset, writer, &mut asset_list, limiter).await?;
+            list = self.capture_asset(id, asset, list, paced).await?;
         }
-        let writer = asset_list.flush(writer).await?;
-        Ok((asset_list.section, writer))
+        finish_asset_list(list, paced).await
     }
 }
 
@@ -224,28 +220,8 @@ impl EntryWriter {
         self.bytes = 0;
         let buffered = std::mem::take(&mut self.buffered);
         if !buffered.is_empty() {
-            self.writer.chunks.push(self.writer.repo.put(&Chunk::Entries(buffered))?);
+            self.chunks.push(self.repo.put(&Chunk::Entries(buffered))?);
         }
         Ok(())
-    }
-}
-
-/// Returns a group's manifest section with the segment's end indexes for conversations and for
-/// users and assets.
-fn section_at(
-    id: GroupId,
-    slots: &Range<u16>,
-    conversations: &AppliedPosition,
-    users: &AppliedPosition,
-) -> GroupSection {
-    GroupSection {
-        group: id.0,
-        first_slot: slots.start,
-        end_slot: slots.end,
-        term: conversations.term,
-        index: conversations.index,
-        users_index: users.index,
-        rows: 0,
-        chunks: Vec::new(),
     }
 }

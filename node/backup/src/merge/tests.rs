@@ -9,7 +9,7 @@ use chat::{
 };
 use cluster_config::{AdmissionState, ClusterId, NodeId, Slot, TokenKey};
 use control::identity;
-use proto::backup::{Chunk, GroupSection, Manifest};
+use proto::backup::{Chunk, FORMAT_VERSION_0_1, GroupSection, Manifest};
 use proto::{Command, row};
 use shard::state::encode_applied;
 use store::NodeKey;
@@ -129,12 +129,12 @@ impl Disaster {
         journal.close();
     }
 
-    /// Writes a backup from before the message, whose only user is `receiver` with `account`.
+    /// Writes a backup of 0.1 from before the message, whose only user is `receiver` with `account`.
     fn write_backup(&self, account: Bytes) -> RestoreSource {
         let dir = self.dir.path().join("backups");
         let key = self.dir.path().join("backup.key");
         fs::write(&key, [1; 32]).expect("writable");
-        let mut repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
+        let repo = BackupRepository::new(dir.clone(), &NodeKey::from_bytes([1; 32]));
         let mut groups = Vec::new();
         for group in self.cluster.groups() {
             let mut rows = vec![(keys::applied(group), encode_applied(&initial_state()))];
@@ -154,9 +154,14 @@ impl Disaster {
                 users_index: INDEX,
                 rows: rows.len() as u64,
                 chunks: vec![repo.put(&Chunk::Rows(rows)).expect("writable")],
+                shard: None,
             });
         }
-        let backup = Manifest { groups, ..manifest(&repo, 10, 11, INDEX, Vec::new()) };
+        let backup = Manifest {
+            version: FORMAT_VERSION_0_1,
+            groups,
+            ..manifest(&repo, 10, 11, INDEX, Vec::new())
+        };
         repo.publish(&backup).expect("writable");
         RestoreSource { dir, key, backup: None, to_ms: None }
     }

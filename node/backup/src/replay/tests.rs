@@ -95,7 +95,7 @@ impl Fixture {
     fn new(early: &[ArchivedEntry], late: &[ArchivedEntry]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let repo = BackupRepository::new(dir.path().to_owned(), &NodeKey::from_bytes([1; 32]));
-        let mut archive = repo.archive();
+        let archive = repo.archive();
         for (at_ms, index, entries) in [(90, 0, &early[..0]), (125, 2, early), (150, 6, late)] {
             let chunk = archive.put(&Chunk::Entries(entries.to_vec())).expect("written");
             let segment = manifest(&archive, at_ms, at_ms + 1, index, vec![chunk]);
@@ -140,6 +140,7 @@ pub(crate) fn manifest(
         users_index: index,
         rows: 0,
         chunks: Vec::new(),
+        shard: None,
     };
     Manifest {
         schema: SCHEMA.into(),
@@ -200,7 +201,7 @@ fn clock_skew_does_not_move_segment_boundaries() {
     entries[1].payload = proto::encode_entry(999, &[send("m1").encode()]);
     assert_eq!(message_count(&Fixture::new(&entries[..2], &entries[2..]), 135), 2);
     let fixture = Fixture::complete();
-    let mut archive = fixture.repo.archive();
+    let archive = fixture.repo.archive();
     let early =
         archive.read_manifest(&archive::ArchiveSegment::new(90, 125, 1).id).expect("intact");
     archive.publish(&Manifest { ended_at_ms: 50, ..early }).expect("written");
@@ -264,7 +265,7 @@ fn fixture_with_split(sent_at_ms: u64) -> Fixture {
         entry(NEW_GROUP, 5, 145, &[send("m3").encode()]),
     ];
     let fixture = Fixture::new(&log_entries()[..2], &late);
-    let mut archive = fixture.repo.archive();
+    let archive = fixture.repo.archive();
     let mut last =
         archive.read_manifest(&archive::ArchiveSegment::new(90, 150, 1).id).expect("intact");
     let first_slot = direct().slot();

@@ -4,55 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::keys;
-use raft::RowReader;
-use store::tables::Row;
 use tokio::time::Instant;
 
-use crate::Error;
-use crate::capture::{Pass, undecodable_row};
+use super::PageReader;
 
-/// Bytes of rows read for one page. Other work can use the thread in between.
-const PAGE_BYTES: usize = 256 << 10;
 /// Maximum open views. A backup reads one at a time.
 const VIEWS_MAX: usize = 16;
 /// A view that is not read for this long is closed. A backup pauses for less between two pages
-/// unless it is limited to under a kilobyte per second.
+/// unless it is limited to well under a megabyte per second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Consecutive rows of a view. There may be none, if all that were read belong to the other pass.
-pub(crate) struct Page {
-    pub(crate) rows: Vec<Row>,
-    /// The size of the rows that were read, including the skipped ones.
-    pub(crate) bytes_read: usize,
-}
-
-/// Reads a view in pages.
-pub(crate) struct PageReader {
-    rows: Box<dyn RowReader>,
-    pass: Option<Pass>,
-}
-
-impl PageReader {
-    /// Creates a reader of the rows that belong to `pass`, or of all rows without one.
-    pub(crate) fn new(rows: Box<dyn RowReader>, pass: Option<Pass>) -> Self {
-        Self { rows, pass }
-    }
-
-    /// Returns the next page, or `None` at the end of the view. Blocks on the disk.
-    pub(super) fn next_page(&mut self) -> Result<Option<Page>, Error> {
-        let Some(rows) = self.rows.next_chunk(PAGE_BYTES)? else { return Ok(None) };
-        let mut page = Page { rows: Vec::new(), bytes_read: 0 };
-        for (key, value) in rows {
-            page.bytes_read += key.len() + value.len();
-            let parsed = keys::parse(&key).map_err(|error| undecodable_row(&error))?;
-            if self.pass.is_none_or(|pass| pass == Pass::of(&parsed)) {
-                page.rows.push((key, value));
-            }
-        }
-        Ok(Some(page))
-    }
-}
 
 struct OpenView {
     reader: PageReader,
@@ -87,9 +47,11 @@ impl OpenViews {
 
 #[cfg(test)]
 mod tests {
-    use raft::FatalError;
+    use raft::{FatalError, RowReader};
+    use store::tables::Row;
 
     use super::*;
+    use crate::capture::Pass;
 
     struct NoRows;
 
@@ -102,7 +64,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn view_is_closed_after_a_missed_page_when_idle_or_beyond_the_limit() {
         let mut views = OpenViews::default();
-        let reader = || PageReader::new(Box::new(NoRows), None);
+        let reader = || PageReader::new(Box::new(NoRows), Pass::All, None);
         views.insert(1, 4, reader());
         assert!(views.take(1, 3).is_none(), "the response with page 3 was lost");
         assert!(views.take(1, 4).is_none());

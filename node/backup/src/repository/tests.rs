@@ -7,6 +7,20 @@ const DAY: u64 = 86_400_000;
 /// Later than every backup in these tests.
 const NOW: u64 = 100 * DAY;
 
+impl BackupRepository {
+    /// Makes every write after the next `count` fail.
+    pub(crate) fn fail_after_writes(&self, count: usize) {
+        self.activity.lock().writes_left = Some(count);
+    }
+
+    pub(super) fn count_write(&self) -> std::io::Result<()> {
+        if let Some(left) = &mut self.activity.lock().writes_left {
+            *left = left.checked_sub(1).ok_or(ErrorKind::StorageFull)?;
+        }
+        Ok(())
+    }
+}
+
 struct Fixture {
     dir: tempfile::TempDir,
 }
@@ -35,7 +49,7 @@ fn rows(byte: u8) -> Chunk {
 
 /// Publishes a backup of these chunks.
 fn backup(
-    repo: &mut BackupRepository,
+    repo: &BackupRepository,
     id: &str,
     chunks: Vec<ChunkRef>,
     assets: Vec<ChunkRef>,
@@ -49,6 +63,7 @@ fn backup(
         users_index: 1,
         rows: 1,
         chunks,
+        shard: None,
     };
     let manifest = Manifest {
         schema: SCHEMA.into(),
@@ -63,7 +78,7 @@ fn backup(
         groups: vec![section],
         assets: AssetSection { chunks: assets, ..AssetSection::default() },
         log: Vec::new(),
-        totals: repo.totals(),
+        totals: BackupTotals::default(),
     };
     repo.publish(&manifest).expect("written");
     manifest
@@ -71,7 +86,7 @@ fn backup(
 
 /// Publishes a backup with the given start and end times.
 pub(crate) fn backup_at(
-    repo: &mut BackupRepository,
+    repo: &BackupRepository,
     id: &str,
     chunks: Vec<ChunkRef>,
     started_at_ms: u64,
@@ -91,13 +106,14 @@ fn ids(repo: &BackupRepository) -> Vec<String> {
 #[test]
 fn identical_chunks_are_stored_once_and_encrypted() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     let first = repo.put(&rows(7)).expect("written");
     let again = repo.put(&rows(7)).expect("present");
     assert_eq!(first, again);
-    let totals = repo.totals();
-    assert_eq!((totals.chunks, totals.new_chunks), (2, 1));
-    assert_eq!((totals.bytes, totals.new_bytes), (2 * first.bytes, first.bytes));
+    let totals = repo.totals(&backup(&repo, "1", vec![first, again], vec![])).expect("readable");
+    assert!(first.bytes < 100, "it is compressed");
+    assert_eq!((totals.chunks, totals.new_chunks), (1, 1));
+    assert_eq!((totals.bytes, totals.new_bytes), (first.bytes, first.bytes));
     assert_eq!(repo.get(&first).expect("intact"), rows(7));
     let stored = fs::read(fixture.chunk_path(&first)).expect("a file");
     assert!(!stored.windows(8).any(|window| window == [7; 8]), "the file contains no plaintext");
@@ -106,7 +122,7 @@ fn identical_chunks_are_stored_once_and_encrypted() {
 #[test]
 fn corrupt_chunk_is_detected_and_rewritten() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     let chunk = repo.put(&data_chunk(7)).expect("written");
     let path = fixture.chunk_path(&chunk);
     let original = fs::read(&path).expect("a file");
@@ -130,9 +146,9 @@ fn corrupt_chunk_is_detected_and_rewritten() {
 #[test]
 fn manifest_is_rejected_if_modified_or_under_another_key() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     let chunks = vec![repo.put(&rows(1)).expect("written")];
-    let manifest = backup(&mut repo, "one", chunks, Vec::new());
+    let manifest = backup(&repo, "one", chunks, Vec::new());
     assert_eq!(repo.read_manifest(&manifest.id).expect("valid"), manifest);
     assert!(matches!(fixture.repo(2).read_manifest(&manifest.id), Err(Error::WrongKey { .. })));
     let none = "none".parse().expect("valid");
@@ -156,7 +172,7 @@ fn manifest_is_rejected_if_modified_or_under_another_key() {
 #[test]
 fn backup_without_a_manifest_is_not_listed() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     repo.put(&rows(1)).expect("written");
     fs::create_dir_all(repo.root().join("half")).expect("writable");
     assert!(list(repo.root()).expect("readable").is_empty());
@@ -170,19 +186,19 @@ fn backup_without_a_manifest_is_not_listed() {
 #[test]
 fn prune_removes_only_unreferenced_chunks() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
-    let put = |repo: &mut BackupRepository, chunk: Chunk| repo.put(&chunk).expect("written");
-    let shared = put(&mut repo, rows(1));
-    let old = put(&mut repo, rows(2));
-    let new = put(&mut repo, rows(3));
-    let asset_data = put(&mut repo, data_chunk(4));
+    let repo = fixture.repo(1);
+    let put = |repo: &BackupRepository, chunk: Chunk| repo.put(&chunk).expect("written");
+    let shared = put(&repo, rows(1));
+    let old = put(&repo, rows(2));
+    let new = put(&repo, rows(3));
+    let asset_data = put(&repo, data_chunk(4));
     let data_chunks = Some(vec![DataChunkRef { name: asset_data.name, bytes: asset_data.bytes }]);
     let asset = chat::AssetId::new([1; 16]);
     let stored =
         StoredAsset { asset, size: 300, sha256: chat::Digest([0; 32]), chunks: data_chunks };
-    let assets = put(&mut repo, Chunk::Assets(vec![stored]));
-    backup(&mut repo, "1", vec![shared, old], vec![]);
-    backup(&mut repo, "2", vec![shared, new], vec![assets]);
+    let assets = put(&repo, Chunk::Assets(vec![stored]));
+    backup(&repo, "1", vec![shared, old], vec![]);
+    backup(&repo, "2", vec![shared, new], vec![assets]);
     let left_over = fixture.chunk_path(&shared).with_extension("part");
     fs::write(&left_over, b"x").expect("writable");
     assert_eq!(repo.prune(2, 0, NOW).expect("pruned"), 0);
@@ -198,12 +214,12 @@ fn prune_removes_only_unreferenced_chunks() {
 #[test]
 fn burst_of_backups_does_not_displace_earlier_days() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     let chunk = repo.put(&rows(1)).expect("written");
     let hour = 3_600_000;
     let busy = 3 * DAY;
     for (id, at_ms) in (0..).zip([DAY, 2 * DAY, busy, busy + hour, busy + 2 * hour]) {
-        backup_at(&mut repo, &format!("{id}"), vec![chunk], at_ms, at_ms + 1);
+        backup_at(&repo, &format!("{id}"), vec![chunk], at_ms, at_ms + 1);
     }
     let remaining_after_prune = |keep| {
         repo.prune(keep, DAY / 2, NOW).expect("pruned");
@@ -216,10 +232,10 @@ fn burst_of_backups_does_not_displace_earlier_days() {
 #[test]
 fn backups_are_ordered_by_start_time_not_by_name() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     // The clock was ahead when "9" was taken.
     for (id, started_at_ms) in [("1", 100), ("9", 900), ("2", 901)] {
-        backup_at(&mut repo, id, Vec::new(), started_at_ms, started_at_ms + 1);
+        backup_at(&repo, id, Vec::new(), started_at_ms, started_at_ms + 1);
     }
     assert_eq!(ids(&repo), ["1", "9", "2"]);
 }
@@ -229,10 +245,10 @@ fn future_dated_backup_is_pruned_first() {
     let ahead = 400 * DAY;
     let retained = |keep, times: [(u64, u64); 5]| {
         let fixture = Fixture::new();
-        let mut repo = fixture.repo(1);
+        let repo = fixture.repo(1);
         let chunk = repo.put(&rows(1)).expect("written");
         for (id, (started_at_ms, ended_at_ms)) in (1..).zip(times) {
-            backup_at(&mut repo, &format!("{id}"), vec![chunk], started_at_ms, ended_at_ms);
+            backup_at(&repo, &format!("{id}"), vec![chunk], started_at_ms, ended_at_ms);
         }
         repo.prune(keep, DAY / 2, 5 * DAY + 1).expect("pruned");
         ids(&repo)
@@ -253,13 +269,13 @@ fn future_dated_backup_is_pruned_first() {
 #[test]
 fn no_chunk_is_removed_while_a_backup_with_another_key_exists() {
     let fixture = Fixture::new();
-    let mut own = fixture.repo(1);
-    let mut foreign = fixture.repo(2);
+    let own = fixture.repo(1);
+    let foreign = fixture.repo(2);
     let chunk = foreign.put(&rows(1)).expect("written");
-    backup(&mut foreign, "0", vec![chunk], vec![]);
+    backup(&foreign, "0", vec![chunk], vec![]);
     for id in ["1", "2"] {
         let chunk = own.put(&rows(id.as_bytes()[0])).expect("written");
-        backup(&mut own, id, vec![chunk], vec![]);
+        backup(&own, id, vec![chunk], vec![]);
     }
     assert_eq!(own.prune(1, 0, NOW).expect("pruned"), 1, "a backup with our key is pruned");
     assert!(foreign.get(&chunk).is_ok(), "the other key's chunk is intact");
@@ -269,11 +285,11 @@ fn no_chunk_is_removed_while_a_backup_with_another_key_exists() {
 #[test]
 fn pruning_by_time_can_empty_the_directory() {
     let fixture = Fixture::new();
-    let mut repo = fixture.repo(1);
+    let repo = fixture.repo(1);
     let chunks = [1, 2].map(|day| {
         let chunk = repo.put(&rows(day)).expect("written");
         let at_ms = u64::from(day) * DAY;
-        backup_at(&mut repo, &day.to_string(), vec![chunk], at_ms, at_ms + 1);
+        backup_at(&repo, &day.to_string(), vec![chunk], at_ms, at_ms + 1);
         chunk
     });
     let stored = || chunks.map(|chunk| fixture.chunk_path(&chunk).exists());

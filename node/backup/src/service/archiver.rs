@@ -146,9 +146,8 @@ impl BackupService {
         let at_ms = clock.now().0.max(earliest_ms);
         let is_first = newest.is_none();
         let previous = newest.filter(|newest| archive::is_same_history(newest, &capture.config));
-        let captured =
-            capture.capture_segment(repo, previous.as_ref(), at_ms, move || clock.now().0).await?;
-        let (mut repo, manifest) = captured;
+        let manifest =
+            capture.capture_segment(&repo, previous.as_ref(), at_ms, move || clock.now().0).await?;
         let missing = manifest.assets.missing;
         let is_continuous = ArchiveSegment::parse(manifest.id.clone())
             .is_some_and(|segment| segment.since_ms < at_ms);

@@ -208,12 +208,12 @@ mod tests {
     #[test]
     fn only_copied_backups_of_this_cluster_and_key_supersede_others() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let [mut repo, mut foreign] = [1, 2].map(|byte| {
+        let [repo, foreign] = [1, 2].map(|byte| {
             BackupRepository::new(dir.path().to_owned(), &store::NodeKey::from_bytes([byte; 32]))
         });
-        backup_at(&mut repo, "copied", Vec::new(), 10, 11);
-        backup_at(&mut foreign, "foreign", Vec::new(), 20, 21);
-        backup_at(&mut repo, "after-a-clock-was-ahead", Vec::new(), 9_000, 31);
+        backup_at(&repo, "copied", Vec::new(), 10, 11);
+        backup_at(&foreign, "foreign", Vec::new(), 20, 21);
+        backup_at(&repo, "after-a-clock-was-ahead", Vec::new(), 9_000, 31);
         let times =
             |cluster, until_ms| superseding_times(&repo, cluster, until_ms).expect("listed");
         assert_eq!(times("test", u64::MAX), [10, 31]);

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use chat::{AssetId, Digest};
 use proto::backup::{
     ArchivedEntry, AssetSection, BackupTotals, Chunk, ChunkName, ChunkRef, DataChunkRef,
-    FORMAT_VERSION, GroupSection, Manifest, RereadStats, SCHEMA, StoredAsset, decode_chunk,
-    decode_manifest, encode_chunk, encode_manifest,
+    FORMAT_VERSION_0_1, GroupSection, IndexEntry, Manifest, RereadStats, SCHEMA, ShardRows,
+    SourceCheckpoint, StoredAsset, UserLayers, decode_chunk, decode_manifest, encode_chunk,
+    encode_manifest,
 };
 
 use super::{Sample, sample};
@@ -33,6 +34,11 @@ pub(super) fn samples() -> Vec<Sample> {
     let log_segment = Manifest { log: vec![manifest.assets.chunks[0]], ..manifest.clone() };
     let mut with_reread = manifest.clone();
     with_reread.assets.reread = RereadStats { until_ms: 1_700_000_000_500, chunks: 5, damaged: 1 };
+    let changes =
+        vec![("a".into(), Some("value".into())), ("b".into(), Some("".into())), ("c".into(), None)];
+    let part = DataChunkRef { name: ChunkName([5; 32]), bytes: 90 };
+    let index = vec![IndexEntry { chunk: part, first_key: "a".into(), last_key: "c".into() }];
+    let layered = layered_manifest();
     vec![
         chunk("rows", Chunk::Rows(vec![row(b"a"), row(b"b")])),
         chunk("assets", assets),
@@ -41,7 +47,24 @@ pub(super) fn samples() -> Vec<Sample> {
         chunk("entries", entries),
         sample("stretch", log_segment.clone(), encode_manifest(&log_segment), decode_manifest),
         sample("reread", with_reread.clone(), encode_manifest(&with_reread), decode_manifest),
+        chunk("changes", Chunk::Changes(changes)),
+        chunk("index", Chunk::Index(index)),
+        sample("layers", layered.clone(), encode_manifest(&layered), decode_manifest),
     ]
+}
+
+fn layered_manifest() -> Manifest {
+    let mut manifest = Manifest { version: 8, ..manifest() };
+    let layer = std::mem::take(&mut manifest.groups[1].chunks);
+    manifest.groups[1].shard = Some(ShardRows {
+        source: Some(SourceCheckpoint { node: 2, incarnation: u64::MAX, generation: 40 }),
+        checksum: 77,
+        conversations: vec![layer.clone()],
+        base_users: UserLayers::default(),
+        users: UserLayers { accounts: vec![layer.clone()], assets: vec![layer] },
+    });
+    manifest.assets.layers = vec![std::mem::take(&mut manifest.assets.chunks)];
+    manifest
 }
 
 fn manifest() -> Manifest {
@@ -59,10 +82,11 @@ fn manifest() -> Manifest {
         users_index: 702,
         rows: 12,
         chunks: vec![chunk(1)],
+        shard: None,
     };
     Manifest {
         schema: SCHEMA.into(),
-        version: FORMAT_VERSION,
+        version: FORMAT_VERSION_0_1,
         id: "20261123T030000Z-n1".parse().expect("valid"),
         cluster: "demo".into(),
         history_epoch: 1,
@@ -77,6 +101,7 @@ fn manifest() -> Manifest {
             missing: 1,
             reread: RereadStats::default(),
             chunks: vec![chunk(3)],
+            layers: Vec::new(),
         },
         log: Vec::new(),
         totals: BackupTotals { chunks: 4, bytes: 388, new_chunks: 2, new_bytes: 140 },

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 /// Throttles the backup, so that many writes happen while it runs. The log is archived only when a
 /// backup begins.
 const THROTTLED_BACKUP_CONFIG: &str =
-    "[backup]\nlog_every_seconds = 3600\nkeep = 2\nbytes_per_second = 150000\n";
+    "[backup]\nlog_every_seconds = 3600\nkeep = 2\nbytes_per_second = 75000\n";
 /// The number of direct conversations; more than there are shards.
 const PAIRS: usize = 6;
 /// The pause between a client's operations during a backup. At full speed the clients would starve

@@ -323,7 +323,7 @@ const BACKGROUND: &[Metric] = &[
     counter("synod_backup_bytes_total", "Bytes of new chunks written by backups."),
     counter(
         "synod_backup_chunks_reread_total",
-        "Asset chunks of earlier backups that were read again for verification.",
+        "Chunks of earlier backups that were read again for verification.",
     ),
     counter(
         "synod_backup_assets_damaged_total",

@@ -1,0 +1,275 @@
+//! Copies the rows of one shard, as changes to what is stored already.
+//!
+//! The first pass brings all rows of the previous backup up to date. The second pass reads what has
+//! changed since the first, and keeps only the users and assets. A replica that cannot list changes
+//! resets everything and sends all rows, so a full copy takes the same path.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use cluster_config::GroupId;
+use proto::backup::{GroupSection, LayerRef, Manifest, ShardRows, SourceCheckpoint, UserLayers};
+use proto::keys::{self, Key};
+use store::tables::{Change, CheckpointId, KeyRange, RowSummary};
+
+use super::{Pass, is_user_row, section_at, undecodable_row};
+use crate::Error;
+use crate::layers::{Compaction, LayerUpdate, Layers};
+use crate::replicas::{AppliedPosition, ShardView};
+use crate::repository::{BackupRepository, PacedRepository};
+
+/// How many views of one shard are started before the backup fails, if each is lost midway.
+const VIEW_ATTEMPTS_MAX: u32 = 4;
+/// How many of them are requested from the replica that can list the changes.
+const PREFERRED_ATTEMPTS_MAX: u32 = 2;
+
+/// Selects what a view returns.
+pub(crate) struct ViewRequest {
+    pub(crate) group: GroupId,
+    pub(crate) slots: Range<u16>,
+    pub(crate) pass: Pass,
+    /// The state that is stored already.
+    pub(crate) since: Option<SourceCheckpoint>,
+}
+
+impl ViewRequest {
+    /// Returns the engine's name for `since`. No other node's tables descend from it.
+    pub(crate) fn since_id(&self) -> Option<CheckpointId> {
+        self.since.map(|it| CheckpointId { incarnation: it.incarnation, generation: it.generation })
+    }
+}
+
+/// Opens views of shards.
+pub(crate) trait ShardViews: Sync {
+    /// Opens a view that includes everything acknowledged before the call, if possible on the
+    /// `preferred` node. Fails if no replica answers, or the shard has other slots.
+    fn open_view(
+        &self,
+        request: &ViewRequest,
+        preferred: Option<u64>,
+    ) -> impl Future<Output = Result<ShardView, Error>> + Send;
+}
+
+/// A shard's rows are stored in three parts, so that users can be replaced and assets listed
+/// without reading any messages.
+#[derive(Clone, Default)]
+struct Parts<T> {
+    conversations: T,
+    accounts: T,
+    assets: T,
+}
+
+impl<T> Parts<T> {
+    fn try_map<U>(self, map: impl Fn(T) -> Result<U, Error>) -> Result<Parts<U>, Error> {
+        Ok(Parts {
+            conversations: map(self.conversations)?,
+            accounts: map(self.accounts)?,
+            assets: map(self.assets)?,
+        })
+    }
+}
+
+impl Parts<Layers> {
+    fn load(
+        repo: &BackupRepository,
+        conversations: &[LayerRef],
+        users: &UserLayers,
+    ) -> Result<Self, Error> {
+        Parts { conversations, accounts: &users.accounts, assets: &users.assets }
+            .try_map(|stored| Layers::load(repo, stored))
+    }
+
+    fn update(self, repo: &BackupRepository) -> Result<Parts<LayerUpdate>, Error> {
+        self.try_map(|layers| Ok(LayerUpdate::new(repo, layers)))
+    }
+}
+
+impl Parts<LayerUpdate> {
+    fn apply(mut self, changes: Vec<Change>) -> Result<Self, Error> {
+        for change in changes {
+            match change {
+                Change::Reset(range) => {
+                    self.conversations.erase(&range)?;
+                    self.accounts.erase(&range)?;
+                    self.assets.erase(&range)?;
+                }
+                Change::Row { row, erases } => {
+                    let part =
+                        match keys::parse(&row.key).map_err(|error| undecodable_row(&error))? {
+                            Key::Asset(_) => &mut self.assets,
+                            key if is_user_row(&key) => &mut self.accounts,
+                            _ => &mut self.conversations,
+                        };
+                    part.write(row, erases)?;
+                }
+            }
+        }
+        Ok(self)
+    }
+}
+
+/// The result of one pass.
+struct CopiedView {
+    layers: Parts<Layers>,
+    position: AppliedPosition,
+    source: Option<SourceCheckpoint>,
+    summary: RowSummary,
+}
+
+/// Runs the first pass over a shard.
+pub(super) async fn copy_shard(
+    views: &impl ShardViews,
+    paced: &mut PacedRepository,
+    group: GroupId,
+    slots: Range<u16>,
+    previous: Option<&Manifest>,
+) -> Result<GroupSection, Error> {
+    let mut request = ViewRequest { group, slots: slots.clone(), pass: Pass::All, since: None };
+    let mut base = Parts::default();
+    // After a split, both halves continue from the shard that they were part of.
+    let has_slots = |it: &&GroupSection| it.first_slot <= slots.start && slots.end <= it.end_slot;
+    let section = previous.and_then(|previous| previous.groups.iter().find(has_slots));
+    if let Some(section) = section
+        && let Some(rows @ ShardRows { source: Some(source), .. }) = section.shard.clone()
+    {
+        let foreign = foreign_ranges(section, &request);
+        match paced.run(move |repo| load_base(repo, &rows, foreign)).await {
+            Ok(layers) => {
+                base = layers;
+                request.since = Some(source);
+            }
+            Err(error) => {
+                tracing::warn!(%error, shard = group.0, "cannot continue from the previous backup: copying the whole shard")
+            }
+        }
+    }
+    let copied = copy_with_retries(views, paced, &request, base).await?;
+    let conversations = compact_and_save(paced, copied.layers.conversations).await?;
+    let accounts = compact_and_save(paced, copied.layers.accounts).await?;
+    let assets = compact_and_save(paced, copied.layers.assets).await?;
+    let users = UserLayers { accounts, assets };
+    let rows = ShardRows {
+        source: copied.source,
+        checksum: copied.summary.checksum,
+        conversations,
+        base_users: users.clone(),
+        users,
+    };
+    let section = section_at(group, &slots, &copied.position, &copied.position);
+    Ok(GroupSection { rows: copied.summary.rows, shard: Some(rows), ..section })
+}
+
+/// Runs the second pass over the shard whose first pass returned `section`.
+pub(super) async fn refresh_users(
+    views: &impl ShardViews,
+    paced: &mut PacedRepository,
+    section: &mut GroupSection,
+) -> Result<(), Error> {
+    let rows = section.shard.as_mut().expect("the first pass has stored the rows");
+    let request = ViewRequest {
+        group: GroupId(section.group),
+        slots: section.first_slot..section.end_slot,
+        pass: Pass::Users,
+        since: rows.source,
+    };
+    let users = rows.base_users.clone();
+    let base = paced.run(move |repo| Parts::load(repo, &[], &users)).await?;
+    let CopiedView { layers, position, .. } =
+        copy_with_retries(views, paced, &request, base).await?;
+    let Parts { accounts, assets, .. } =
+        paced.run(|repo| layers.try_map(|it| it.save(repo))).await?;
+    rows.users = UserLayers { accounts, assets };
+    section.users_index = position.index;
+    Ok(())
+}
+
+/// Returns the key ranges that `previous` may have rows in, but the requested shard has not.
+fn foreign_ranges(previous: &GroupSection, request: &ViewRequest) -> Vec<Range<Bytes>> {
+    let mut ranges = vec![
+        keys::slot_range(0, request.slots.start),
+        keys::slot_range(request.slots.end, chat::SLOTS),
+    ];
+    if previous.group != request.group.0 {
+        ranges.push(keys::reserved_range());
+    }
+    ranges
+}
+
+/// Loads the layers of the previous backup without the `foreign` ranges, and checks their chunks.
+fn load_base(
+    repo: &BackupRepository,
+    rows: &ShardRows,
+    foreign: Vec<Range<Bytes>>,
+) -> Result<Parts<Layers>, Error> {
+    let resets = foreign.into_iter().map(|it| Change::Reset(KeyRange::new(it.start, it.end)));
+    let update = Parts::load(repo, &rows.conversations, &rows.base_users)?.update(repo)?;
+    update.apply(resets.collect())?.try_map(|update| {
+        let layers = update.finish()?;
+        layers.check_chunks(repo)?;
+        Ok(layers)
+    })
+}
+
+/// Applies a view to `base`. If the view is lost, starts again with a later one, which keeps the
+/// read order of the backup.
+async fn copy_with_retries(
+    views: &impl ShardViews,
+    paced: &mut PacedRepository,
+    request: &ViewRequest,
+    base: Parts<Layers>,
+) -> Result<CopiedView, Error> {
+    let mut attempts = 1;
+    loop {
+        let preferred = request.since.filter(|_| attempts <= PREFERRED_ATTEMPTS_MAX);
+        let view = views.open_view(request, preferred.map(|since| since.node)).await?;
+        match Box::pin(copy_view(view, paced, base.clone())).await {
+            Err(Error::Unavailable(reason)) if attempts < VIEW_ATTEMPTS_MAX => {
+                tracing::warn!(%reason, "the backup reads a shard again from its start");
+                attempts += 1;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn copy_view(
+    view: ShardView,
+    paced: &mut PacedRepository,
+    base: Parts<Layers>,
+) -> Result<CopiedView, Error> {
+    let ShardView { node, position, mut pages } = view;
+    let mut update = base.update(&paced.repo)?;
+    let end = loop {
+        let page;
+        (page, pages) = pages.next_page().await?;
+        update = paced.run(move |_| update.apply(page.changes)).await?;
+        paced.limiter.throttle(page.bytes_read).await;
+        if let Some(end) = page.end {
+            break end;
+        }
+    };
+    let layers = paced.run(|_| update.try_map(LayerUpdate::finish)).await?;
+    let source = end.checkpoint.map(|id| SourceCheckpoint {
+        node,
+        incarnation: id.incarnation,
+        generation: id.generation,
+    });
+    Ok(CopiedView { layers, position, source, summary: end.summary })
+}
+
+/// Merges the layers that are due for it, and writes the indexes.
+pub(super) async fn compact_and_save(
+    paced: &mut PacedRepository,
+    layers: Layers,
+) -> Result<Vec<LayerRef>, Error> {
+    let mut compaction = Compaction::new(&paced.repo, layers);
+    let mut has_more = true;
+    while has_more {
+        (has_more, compaction) =
+            paced.run(move |_| compaction.step().map(|more| (more, compaction))).await?;
+    }
+    paced.run(|repo| compaction.finish()?.save(repo)).await
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,141 @@
+//! Stores a set of rows as layers of chunks, so that a backup writes only its changes
+//! (decision 0095). All calls block on the disk.
+//!
+//! This is a log-structured merge tree in the backup directory. A *layer* is a sorted run of rows
+//! and tombstones, with an index of each chunk's first and last key. The newest layer that has a
+//! key decides its value. Chunks are immutable, so nothing here affects an earlier backup.
+//!
+//! Invariants:
+//!
+//! * After an [update](LayerUpdate) has erased a key, no chunk of the result has an older value.
+//! * After a [compaction](Compaction), each layer is more than twice as large as all newer ones
+//!   together. There are thus few layers, and all take less than 1.5 times the oldest one's space.
+
+mod update;
+
+use std::vec;
+
+use bytes::Bytes;
+use proto::backup::{Chunk, IndexEntry, LayerRef};
+use store::tables::Row;
+
+pub(crate) use self::update::{Compaction, LayerUpdate};
+use crate::Error;
+use crate::repository::BackupRepository;
+
+/// The average length of an index chunk. The names of the listed chunks decide where it ends, so a
+/// rewritten chunk changes only its own part of the index.
+const INDEX_ENTRIES: u16 = 1024;
+/// The maximum length of an index chunk.
+const INDEX_ENTRIES_MAX: usize = 4096;
+
+/// A key with its value, or with `None` for a tombstone.
+pub(crate) type Entry = (Bytes, Option<Bytes>);
+
+/// The index of each layer, oldest first.
+#[derive(Clone, Default)]
+pub(crate) struct Layers(Vec<Vec<IndexEntry>>);
+
+impl Layers {
+    /// Reads the indexes.
+    pub(crate) fn load(repo: &BackupRepository, stored: &[LayerRef]) -> Result<Self, Error> {
+        let mut layers = Vec::new();
+        for layer in stored {
+            let mut entries = Vec::new();
+            for index in layer {
+                entries.extend(repo.read_index(index)?);
+            }
+            layers.push(entries);
+        }
+        Ok(Self(layers))
+    }
+
+    /// Writes the parts of the indexes that are new.
+    pub(crate) fn save(&self, repo: &BackupRepository) -> Result<Vec<LayerRef>, Error> {
+        let is_boundary = |entry: &IndexEntry| {
+            let [high, low, ..] = entry.chunk.name.0;
+            u16::from_be_bytes([high, low]).is_multiple_of(INDEX_ENTRIES)
+        };
+        let save_layer = |layer: &Vec<IndexEntry>| {
+            let parts =
+                layer.split_inclusive(is_boundary).flat_map(|it| it.chunks(INDEX_ENTRIES_MAX));
+            parts.map(|entries| repo.put(&Chunk::Index(entries.to_vec()))).collect()
+        };
+        self.0.iter().map(save_layer).collect()
+    }
+
+    /// Fails if a chunk is missing or known to be damaged. Reads none.
+    pub(crate) fn check_chunks(&self, repo: &BackupRepository) -> Result<(), Error> {
+        self.0.iter().flatten().try_for_each(|entry| repo.check_chunk(&entry.chunk))
+    }
+
+    /// Leaves out the chunks that are missing or known to be damaged. That uncovers older values,
+    /// unless no key is in two layers.
+    pub(crate) fn drop_damaged_chunks(&mut self, repo: &BackupRepository) {
+        for layer in &mut self.0 {
+            layer.retain(|entry| repo.check_chunk(&entry.chunk).is_ok());
+        }
+    }
+
+    /// Returns the current rows in key order, with one chunk of each layer in memory.
+    pub(crate) fn rows(&self, repo: &BackupRepository) -> MergedLayers {
+        MergedLayers::new(repo, self.0.clone())
+    }
+}
+
+/// A k-way merge of layers.
+pub(crate) struct MergedLayers {
+    repo: BackupRepository,
+    /// Oldest first.
+    cursors: Vec<LayerCursor>,
+}
+
+struct LayerCursor {
+    entries: vec::IntoIter<Entry>,
+    unread: vec::IntoIter<IndexEntry>,
+}
+
+impl LayerCursor {
+    fn key(&self) -> Option<&Bytes> {
+        self.entries.as_slice().first().map(|(key, _)| key)
+    }
+}
+
+impl MergedLayers {
+    fn new(repo: &BackupRepository, layers: Vec<Vec<IndexEntry>>) -> Self {
+        let cursor = |layer: Vec<IndexEntry>| LayerCursor {
+            entries: Default::default(),
+            unread: layer.into_iter(),
+        };
+        Self { repo: repo.clone(), cursors: layers.into_iter().map(cursor).collect() }
+    }
+
+    /// Returns the next row that is not deleted.
+    pub(crate) fn next_row(&mut self) -> Result<Option<Row>, Error> {
+        while let Some((key, value)) = self.next_entry()? {
+            if let Some(value) = value {
+                return Ok(Some((key, value)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the newest entry of the next key.
+    fn next_entry(&mut self) -> Result<Option<Entry>, Error> {
+        for cursor in &mut self.cursors {
+            while cursor.key().is_none()
+                && let Some(next) = cursor.unread.next()
+            {
+                cursor.entries = self.repo.read_changes(&next.chunk)?.into_iter();
+            }
+        }
+        let lowest = self.cursors.iter().filter_map(LayerCursor::key).min().cloned();
+        let mut newest = None;
+        for cursor in &mut self.cursors {
+            if cursor.key() == lowest.as_ref() {
+                newest = cursor.entries.next();
+            }
+        }
+        Ok(newest)
+    }
+}
