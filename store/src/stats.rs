@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use metrics::{Histogram, histogram};
 
-/// Duration of one fsync of a journal, table or blob file.
+/// Duration of one fsync of a journal or blob file.
 pub(crate) static SYNC_SECONDS: LazyLock<Histogram> =
     LazyLock::new(|| histogram!("synod_disk_sync_seconds"));
 /// Duration of one flush of the tables, including draining the write buffer.

@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 use shard::meta::config_watch::ClusterConfigWatch;
 use tokio::time::sleep;
 
-use self::asset_list::AssetListBuilder;
+use self::asset_list::{AssetListBuilder, Step};
 pub(crate) use self::shard_copy::{ShardViews, ViewRequest};
 use self::shard_copy::{compact_and_save, copy_shard, refresh_users};
 use super::Error;
@@ -187,8 +187,9 @@ impl BackupCapture {
                 let next;
                 (next, list, records) =
                     paced.run(move |_| (list.next_to_copy(&mut records), list, records)).await;
-                let Some((id, asset)) = next? else { break };
-                list = self.capture_asset(id, asset, list, paced).await?;
+                let Some(step) = next? else { break };
+                let Step::Copy(id, asset) = step else { continue };
+                list = self.capture_asset(id, *asset, list, paced).await?;
             }
         }
         finish_asset_list(list, paced).await

@@ -11,17 +11,17 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use assets::objects::{self, ObjectStoreClient};
 use bytes::Bytes;
 use futures::stream::StreamExt as _;
-use proto::backup::{BackupId, CHUNK_BYTES_MAX, ChunkName, MANIFEST_BYTES_MAX};
+use proto::backup::{BackupId, CHUNK_BYTES_MAX, ChunkName, DataChunkRef, MANIFEST_BYTES_MAX};
 use runtime::blocking::blocking;
 use runtime::config::ObjectStoreConfig;
 
 use super::Error;
-use super::repository::{ARCHIVE_DIR, CHUNKS_DIR, MAC_FILE, MANIFEST_FILE};
+use super::repository::{ARCHIVE_DIR, BackupRepository, CHUNKS_DIR, MAC_FILE, MANIFEST_FILE};
 
 /// The result of a transfer to or from the mirror.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,6 +68,10 @@ fn file_kind(name: &str) -> Option<FileKind> {
     kind.filter(|_| parts.next().is_none())
 }
 
+fn chunk_name(path: &str) -> Option<ChunkName> {
+    path.rsplit_once('/')?.1.parse().ok()
+}
+
 /// Lists the backup files under `root`. Skips the log archive, which is mirrored separately and may
 /// change concurrently.
 fn list_local(root: &Path) -> Result<FileIndex, Error> {
@@ -110,15 +114,17 @@ fn in_upload_order<'a>(names: impl Iterator<Item = &'a String>) -> Vec<&'a Strin
     names
 }
 
-/// Synchronizes the mirror with the directory `root`. The caller must hold the directory's lock.
+/// Synchronizes the mirror with `repo`. The caller must hold the directory's lock. A needed chunk
+/// that is damaged or missing locally keeps its copy in the mirror.
 ///
 /// `cached` is the mirror's content after the previous call. If it is `None`, the object store is
 /// listed, which is slow for a large mirror.
 pub(crate) async fn push(
-    root: PathBuf,
+    repo: &BackupRepository,
     objects: &ObjectStoreClient,
     cached: &mut Option<FileIndex>,
 ) -> Result<TransferStats, Error> {
+    let root = repo.root().to_owned();
     let local_root = root.clone();
     let local = blocking(move || list_local(&local_root)).await?;
     // Take the cache, so that a failure invalidates it.
@@ -128,6 +134,16 @@ pub(crate) async fn push(
     };
     let mut stats = TransferStats::default();
     for name in in_upload_order(local.keys().filter(|name| remote.get(*name) != local.get(*name))) {
+        if remote.contains_key(name)
+            && let Some(chunk) = chunk_name(name)
+        {
+            let chunk = DataChunkRef { name: chunk, bytes: local[name] };
+            let repo = repo.clone();
+            if let Err(error) = blocking(move || repo.read(&chunk)).await {
+                tracing::warn!(%error, "keeping the mirror's copy of an unreadable chunk");
+                continue;
+            }
+        }
         let path = root.join(name);
         let bytes = blocking(move || fs::read(&path).map_err(Error::io(&path))).await?;
         let length = bytes.len() as u64;
@@ -138,7 +154,16 @@ pub(crate) async fn push(
         stats.bytes += length;
     }
     let obsolete = in_upload_order(remote.keys().filter(|name| !local.contains_key(*name)));
-    let obsolete: Vec<String> = obsolete.into_iter().rev().cloned().collect();
+    let mut obsolete: Vec<String> = obsolete.into_iter().rev().cloned().collect();
+    if obsolete.iter().any(|name| chunk_name(name).is_some()) {
+        let repo = repo.clone();
+        let needed = blocking(move || repo.referenced_chunks()).await;
+        if let Err(error) = &needed {
+            tracing::warn!(%error, "cannot tell which chunks are needed: the mirror keeps all");
+        }
+        let is_unused = |chunk: ChunkName| needed.as_ref().is_ok_and(|it| !it.contains(&chunk));
+        obsolete.retain(|name| chunk_name(name).is_none_or(is_unused));
+    }
     for name in obsolete {
         objects.remove(&name).await.map_err(from_object_error)?;
         remote.remove(&name);
@@ -242,6 +267,24 @@ mod tests {
         list_remote(objects).await.expect("listed").into_keys().collect()
     }
 
+    fn repo(root: &Path) -> BackupRepository {
+        BackupRepository::new(root.to_owned(), &store::NodeKey::from_bytes([1; 32]))
+    }
+
+    #[tokio::test]
+    async fn local_damage_does_not_reach_the_mirror() {
+        let dir = tempfile::tempdir().unwrap();
+        let repo = repo(dir.path());
+        let chunk = repo.put(&proto::backup::Chunk::AssetData(vec![1].into())).unwrap();
+        crate::repository::tests::backup_at(&repo, "1", vec![chunk], 1, 2);
+        let objects = ObjectStoreClient::in_memory();
+        push(&repo, &objects, &mut None).await.unwrap();
+        fs::write(repo.chunk_path(chunk.name), [0; 20]).unwrap();
+        assert_eq!(push(&repo, &objects, &mut None).await.unwrap().files, 0);
+        fs::remove_file(repo.chunk_path(chunk.name)).unwrap();
+        assert_eq!(push(&repo, &objects, &mut None).await.unwrap().removed, 0);
+    }
+
     #[test]
     fn only_backup_files_are_mirrored_and_the_manifest_goes_last() {
         let all = [MANIFEST_PATH.to_owned(), MAC_PATH.to_owned(), CHUNK.to_owned()];
@@ -267,12 +310,12 @@ mod tests {
         let archive = root.join(ARCHIVE_DIR);
         write(&archive, MANIFEST_PATH, "stretch");
         let archive_objects = objects.clone().with_prefix(ARCHIVE_DIR);
-        push(archive, &archive_objects, &mut None).await.expect("copied");
+        push(&repo(&archive), &archive_objects, &mut None).await.expect("copied");
         let mut cached = None;
-        let stats = push(root.to_owned(), &objects, &mut cached).await.expect("copied");
+        let stats = push(&repo(root), &objects, &mut cached).await.expect("copied");
         assert_eq!(stats, TransferStats { files: 3, bytes: 13, removed: 0 });
         for mut cached in [None, cached.clone()] {
-            let again = push(root.to_owned(), &objects, &mut cached).await.expect("again");
+            let again = push(&repo(root), &objects, &mut cached).await.expect("again");
             assert_eq!(again, TransferStats::default());
         }
         let fetched = pull_all(objects.clone(), fetched_dir.path()).await.expect("fetched");
@@ -289,7 +332,7 @@ mod tests {
         objects.put("somebody/else", 1, other).await.expect("put");
         fs::remove_file(root.join(MANIFEST_PATH)).expect("removed");
         fs::remove_file(root.join(MAC_PATH)).expect("removed");
-        let stats = push(root.to_owned(), &objects, &mut cached).await.expect("copied");
+        let stats = push(&repo(root), &objects, &mut cached).await.expect("copied");
         assert_eq!(stats, TransferStats { files: 0, bytes: 0, removed: 2 });
         assert_eq!(names(&objects).await, [CHUNK]);
         assert_eq!(objects.list().count().await, 3, "unrelated objects and the log archive remain");

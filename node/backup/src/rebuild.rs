@@ -292,14 +292,13 @@ impl BackupReader<'_> {
         for chunk in &section.chunks {
             for (key, value) in self.read_rows(chunk)? {
                 if key < last_key {
-                    emit(std::mem::take(&mut converter).finish())?;
+                    converter = RowConverter::default();
                 }
                 last_key = key.clone();
                 rows += 1;
                 emit(converter.convert(key, value))?;
             }
         }
-        emit(converter.finish())?;
         if rows != section.rows {
             return Err(
                 self.damaged(format!("group {id} has {rows} rows instead of {}", section.rows))

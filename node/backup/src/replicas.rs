@@ -30,7 +30,7 @@ use shard::routing::remote_shards::RemoteShards;
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
 use shard::state::NoOps;
 use store::tables::CheckpointId;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::pages::{EncodedPage, Page};
 pub(crate) use self::pages::{PAGE_BYTES, PageReader};
@@ -41,6 +41,8 @@ use super::capture::{ATTEMPTS_MAX, Pass, RETRY_INTERVAL, ShardViews, ViewRequest
 /// How long another node may take for one page of rows or log entries, which it reads at low
 /// priority.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the replica that can list the changes is asked again, to outlast an election.
+const PREFERRED_RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// How often abandoned views are closed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -253,7 +255,14 @@ impl ShardViews for ShardReplicas {
             && self.deps.remote.candidates(group).contains(&node)
         {
             let on_node = OpenViewOnNode { view: open };
-            opened = self.deps.peers.request(node, &on_node, PAGE_TIMEOUT).await.ok().flatten();
+            let deadline = Instant::now() + PREFERRED_RETRY_PERIOD;
+            loop {
+                opened = self.deps.peers.request(node, &on_node, PAGE_TIMEOUT).await.ok().flatten();
+                if opened.is_some() || Instant::now() >= deadline {
+                    break;
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
         }
         let OpenedView { view, status } = match opened {
             Some(opened) => opened,
@@ -264,6 +273,9 @@ impl ShardViews for ShardReplicas {
             }
         };
         let node = NodeId(status.node);
+        if request.since.is_some_and(|since| since.node != node.0) {
+            tracing::warn!(shard = group.0, "another replica answered: copying the whole shard");
+        }
         let pages = if node == self.deps.node {
             let reader = self.views.lock().take(view, 0);
             let closed = || Error::Unavailable(format!("the view of shard {group} was closed"));

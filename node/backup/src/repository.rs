@@ -7,9 +7,9 @@
 //! * A chunk appears under its name only when it is complete and durable.
 //! * A chunk is read back after it is written. An existing one with its name is rewritten if it is
 //!   corrupt.
-//! * A chunk that a backup or the scrub cannot read is marked, and no later backup builds on it.
+//! * A chunk that a backup or the scrub finds damaged is marked, and no later backup builds on it.
 //! * No chunk that a manifest references is removed, and none at all while there is a manifest that
-//!   the key cannot read.
+//!   the key cannot read, or that has a damaged index or asset list.
 
 mod paced;
 
@@ -140,6 +140,23 @@ pub(crate) fn list_ids(root: &Path) -> Result<Vec<BackupId>, Error> {
 /// `LOCK/manifest.json`.
 fn is_absent(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// Returns whether a read failed because of the file, and not for lack of descriptors, for example.
+fn is_damage(error: &Error) -> bool {
+    /// What a bad sector returns.
+    const EIO: i32 = 5;
+    match error {
+        Error::Io { source, .. } => source.raw_os_error() == Some(EIO),
+        other => matches!(other, Error::Damaged { .. }),
+    }
+}
+
+fn or_empty<T>(result: Result<Vec<T>, Error>, errors: &mut Vec<Error>) -> Vec<T> {
+    result.unwrap_or_else(|error| {
+        errors.push(error);
+        Vec::new()
+    })
 }
 
 fn check_id(manifest: Manifest, id: &BackupId, path: &Path) -> Result<Manifest, Error> {
@@ -330,7 +347,8 @@ impl BackupRepository {
         Ok(manifest)
     }
 
-    /// Reads, verifies and decrypts a chunk that a manifest references.
+    /// Reads, verifies and decrypts a chunk that a manifest references. Unlike [`Self::read`], it
+    /// also compares the SHA-256, and marks nothing: no backup reuses such a chunk unread.
     pub(crate) fn get(&self, chunk: &ChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes)?;
         if sha256(&ciphertext) != chunk.sha256 {
@@ -342,11 +360,12 @@ impl BackupRepository {
         self.decrypt(chunk.name, &ciphertext)
     }
 
-    /// Reads, verifies and decrypts a chunk that another chunk references.
+    /// Reads, verifies and decrypts a chunk that another chunk references, without a SHA-256.
+    /// Backups reuse such chunks unread, so a paced handle marks one that is damaged.
     pub(crate) fn read(&self, chunk: &DataChunkRef) -> Result<Chunk, Error> {
         let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes);
         let result = ciphertext.and_then(|ciphertext| self.decrypt(chunk.name, &ciphertext));
-        if result.is_err() && self.marks_damage {
+        if result.as_ref().is_err_and(is_damage) && self.marks_damage {
             let marker = self.marker_path(chunk.name);
             File::create(&marker).map_err(Error::io(&marker))?;
         }
@@ -505,23 +524,59 @@ impl BackupRepository {
     pub(crate) fn visit_chunks<'a>(
         &self,
         manifests: impl IntoIterator<Item = &'a Manifest>,
-        mut visit: impl FnMut(DataChunkRef),
+        visit: impl FnMut(DataChunkRef),
     ) -> Result<(), Error> {
+        self.visit_reachable_chunks(manifests, visit).into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Like [`Self::visit_chunks`], but returns the error of each index or list that it skipped.
+    pub(crate) fn visit_reachable_chunks<'a>(
+        &self,
+        manifests: impl IntoIterator<Item = &'a Manifest>,
+        mut visit: impl FnMut(DataChunkRef),
+    ) -> Vec<Error> {
+        let mut errors = Vec::new();
         let mut read = BTreeSet::new();
         for manifest in manifests {
             manifest.chunks().for_each(|chunk| visit((*chunk).into()));
             for index in manifest.shard_layers().flatten() {
                 if read.insert(index.name) {
-                    self.read_index(index)?.iter().for_each(|entry| visit(entry.chunk));
+                    or_empty(self.read_index(index), &mut errors)
+                        .iter()
+                        .for_each(|entry| visit(entry.chunk));
                 }
             }
-            for list in self.asset_list_chunks(manifest)? {
+            for list in or_empty(self.asset_list_chunks(manifest), &mut errors) {
                 if read.insert(list.name) {
                     visit(list);
-                    let assets = self.read_assets(&list)?.into_iter();
+                    let assets = or_empty(self.read_assets(&list), &mut errors).into_iter();
                     assets.filter_map(|asset| asset.chunks).flatten().for_each(&mut visit);
                 }
             }
+        }
+        errors
+    }
+
+    /// Returns the chunks that any backup needs. Fails if a manifest or an index is unreadable.
+    pub(crate) fn referenced_chunks(&self) -> Result<BTreeSet<ChunkName>, Error> {
+        let manifests: Result<Vec<Manifest>, Error> =
+            list_ids(&self.root)?.iter().map(|id| self.read_manifest(id)).collect();
+        let mut names = BTreeSet::new();
+        self.visit_chunks(&manifests?, |chunk| _ = names.insert(chunk.name))?;
+        Ok(names)
+    }
+
+    /// Returns the chunks that this handle has written. None had an intact copy before.
+    pub(crate) fn written_chunks(&self) -> BTreeSet<ChunkName> {
+        self.activity.lock().written.clone()
+    }
+
+    /// Removes the chunks written since [`Self::written_chunks`] returned `earlier`.
+    pub(crate) fn remove_written_since(&self, earlier: &BTreeSet<ChunkName>) -> Result<(), Error> {
+        for name in self.written_chunks().difference(earlier) {
+            let path = self.chunk_path(*name);
+            fs::remove_file(&path).map_err(Error::io(&path))?;
+            self.activity.lock().written.remove(name);
         }
         Ok(())
     }

@@ -295,8 +295,8 @@ impl BackupService {
         let store = config.backup.copy_to.clone();
         let objects = self.open_mirror().await?;
         let (Some(store), Some(objects)) = (store, objects) else { return Ok(()) };
-        let dir = config.backup.dir(&config.data);
-        let stats = mirror::push(dir, &objects, &mut None).await?;
+        let repo = self.open_repository().await?;
+        let stats = mirror::push(&repo, &objects, &mut None).await?;
         let TransferStats { files, bytes, removed } = stats;
         tracing::info!(files, bytes, removed, "copied the backup directory to the object store");
         set_mirrored_gauge(Some(newest_ms));

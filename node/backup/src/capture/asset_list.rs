@@ -16,6 +16,17 @@ use crate::Error;
 use crate::layers::{LayerUpdate, Layers, MergedLayers};
 use crate::repository::BackupRepository;
 
+/// How many asset records one step compares.
+const STEP_RECORDS: usize = 1024;
+
+/// The result of a step through the asset records.
+pub(super) enum Step {
+    /// This asset's data is not stored.
+    Copy(AssetId, Box<Asset>),
+    /// All assets of this step are stored, and more may follow.
+    Reused,
+}
+
 /// An asset list under construction. Assets must be given in the order of their keys.
 pub(super) struct AssetListBuilder {
     repo: BackupRepository,
@@ -47,19 +58,20 @@ impl AssetListBuilder {
     }
 
     /// Returns the next of the asset `records` whose data is not stored. The caller must
-    /// [add](Self::add) it.
+    /// [add](Self::add) it. Stops after [`STEP_RECORDS`], and returns `None` at the end.
     pub(super) fn next_to_copy(
         &mut self,
         records: &mut MergedLayers,
-    ) -> Result<Option<(AssetId, Asset)>, Error> {
-        while let Some((key, value)) = records.next_row()? {
+    ) -> Result<Option<Step>, Error> {
+        for _ in 0..STEP_RECORDS {
+            let Some((key, value)) = records.next_row()? else { return Ok(None) };
             let id = keys::decode_asset(&key).map_err(|error| undecodable_row(&error))?;
             let asset = row::decode_asset(&value).map_err(|error| undecodable_row(&error))?;
             if !self.reuse(&key, &asset)? {
-                return Ok(Some((id, asset)));
+                return Ok(Some(Step::Copy(id, Box::new(asset))));
             }
         }
-        Ok(None)
+        Ok(Some(Step::Reused))
     }
 
     /// Keeps an asset's entry if all its chunks are there. Assets are immutable.
@@ -152,7 +164,7 @@ mod tests {
         let previous = previous.map(|it| it.assets.layers).unwrap_or_default();
         let mut list = AssetListBuilder::new(repo, &previous).unwrap();
         let mut copied = Vec::new();
-        while let Some((id, asset)) = list.next_to_copy(&mut records).unwrap() {
+        while let Some(Step::Copy(id, asset)) = list.next_to_copy(&mut records).unwrap() {
             let number = id.as_bytes()[15];
             let chunks = Some(vec![repo.put(&data(number)).unwrap().into()]);
             list.add(&StoredAsset { asset: id, size: 5, sha256: asset.sha256, chunks }, false)

@@ -14,7 +14,7 @@ use store::tables::{Change, CheckpointId, KeyRange, RowSummary};
 
 use super::{Pass, is_user_row, section_at, undecodable_row};
 use crate::Error;
-use crate::layers::{Compaction, LayerUpdate, Layers};
+use crate::layers::{Compaction, LayerUpdate, Layers, MergedLayers};
 use crate::replicas::{AppliedPosition, ShardView};
 use crate::repository::{BackupRepository, PacedRepository};
 
@@ -22,6 +22,8 @@ use crate::repository::{BackupRepository, PacedRepository};
 const VIEW_ATTEMPTS_MAX: u32 = 4;
 /// How many of them are requested from the replica that can list the changes.
 const PREFERRED_ATTEMPTS_MAX: u32 = 2;
+/// Bytes of rows that are added to a checksum between two pauses.
+const CHECKSUM_STEP_BYTES: usize = 1 << 20;
 
 /// Selects what a view returns.
 pub(crate) struct ViewRequest {
@@ -143,7 +145,17 @@ pub(super) async fn copy_shard(
             }
         }
     }
-    let copied = copy_with_retries(views, paced, &request, base).await?;
+    let mut copied = copy_with_retries(views, paced, &request, base).await?;
+    // A full merge reads most of the shard anyway, so the cost of the comparison is amortised too.
+    let is_full_merge = Compaction::new(&paced.repo, copied.layers.conversations.clone()).is_full();
+    if request.since.is_some() && is_full_merge && !matches_checksum(paced, &copied).await? {
+        tracing::error!(
+            shard = group.0,
+            "the backup's rows do not match their checksum: copying the whole shard"
+        );
+        request.since = None;
+        copied = copy_with_retries(views, paced, &request, Parts::default()).await?;
+    }
     let conversations = compact_and_save(paced, copied.layers.conversations).await?;
     let accounts = compact_and_save(paced, copied.layers.accounts).await?;
     let assets = compact_and_save(paced, copied.layers.assets).await?;
@@ -157,6 +169,36 @@ pub(super) async fn copy_shard(
     };
     let section = section_at(group, &slots, &copied.position, &copied.position);
     Ok(GroupSection { rows: copied.summary.rows, shard: Some(rows), ..section })
+}
+
+/// Returns whether the stored rows add up to those of the replica.
+async fn matches_checksum(paced: &mut PacedRepository, copied: &CopiedView) -> Result<bool, Error> {
+    let mut total = RowSummary::default();
+    for layers in [&copied.layers.conversations, &copied.layers.accounts, &copied.layers.assets] {
+        let mut rows = layers.rows(&paced.repo);
+        loop {
+            let step;
+            (step, rows) =
+                paced.run(move |_| summarize_step(&mut rows).map(|it| (it, rows))).await?;
+            if step.rows == 0 {
+                break;
+            }
+            total += step;
+        }
+    }
+    Ok(total.rows == copied.summary.rows && total.checksum == copied.summary.checksum)
+}
+
+fn summarize_step(rows: &mut MergedLayers) -> Result<RowSummary, Error> {
+    let mut summary = RowSummary::default();
+    let mut bytes = 0;
+    while bytes < CHECKSUM_STEP_BYTES
+        && let Some((key, value)) = rows.next_row()?
+    {
+        bytes += key.len() + value.len();
+        summary += RowSummary::of_row(&key, &value);
+    }
+    Ok(summary)
 }
 
 /// Runs the second pass over the shard whose first pass returned `section`.
@@ -257,8 +299,23 @@ async fn copy_view(
     Ok(CopiedView { layers, position, source, summary: end.summary })
 }
 
-/// Merges the layers that are due for it, and writes the indexes.
+/// Merges the layers that are due for it if the disk has room, and writes the indexes.
 pub(super) async fn compact_and_save(
+    paced: &mut PacedRepository,
+    layers: Layers,
+) -> Result<Vec<LayerRef>, Error> {
+    let written = paced.repo.written_chunks();
+    match Box::pin(try_compact_and_save(paced, layers.clone())).await {
+        Err(error @ Error::DiskFull { .. }) => {
+            tracing::warn!(%error, "no room to merge the backup's layers: keeping them unmerged");
+            paced.run(move |repo| repo.remove_written_since(&written)).await?;
+            paced.run(move |repo| layers.save(repo)).await
+        }
+        result => result,
+    }
+}
+
+async fn try_compact_and_save(
     paced: &mut PacedRepository,
     layers: Layers,
 ) -> Result<Vec<LayerRef>, Error> {

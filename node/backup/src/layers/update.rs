@@ -84,6 +84,11 @@ impl Compaction {
         Self { kept: layers, input, output: LayerWriter::new(repo) }
     }
 
+    /// Returns whether no layer is left out of the merge.
+    pub(crate) fn is_full(&self) -> bool {
+        self.kept.0.is_empty()
+    }
+
     /// Merges some rows, and returns whether more may be left.
     pub(crate) fn step(&mut self) -> Result<bool, Error> {
         let mut bytes = 0;

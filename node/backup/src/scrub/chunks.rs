@@ -58,11 +58,14 @@ pub(crate) async fn scrub_step(paced: &mut PacedRepository, now_ms: u64) -> Resu
 
 fn due_chunks(repo: &BackupRepository, period_ms: Range<u64>) -> Result<Vec<DataChunkRef>, Error> {
     let mut due = Vec::new();
-    repo.visit_chunks(&repo.newest_manifest()?, |chunk| {
+    let errors = repo.visit_reachable_chunks(&repo.newest_manifest()?, |chunk| {
         if is_due(chunk.name, &period_ms) {
             due.push(chunk);
         }
-    })?;
+    });
+    for error in errors {
+        tracing::error!(%error, "the scrub skips an unreadable backup index: check the disk, and take a backup");
+    }
     due.sort_by_key(|chunk| chunk.name);
     due.dedup();
     Ok(due)

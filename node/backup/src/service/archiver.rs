@@ -176,9 +176,8 @@ impl BackupService {
         mirror_index: &mut Option<FileIndex>,
     ) -> Result<(), Error> {
         let Some(objects) = self.open_mirror().await? else { return Ok(()) };
-        let config = &self.0.deps.config;
-        let dir = config.backup.dir(&config.data).join(ARCHIVE_DIR);
-        mirror::push(dir, &objects.with_prefix(ARCHIVE_DIR), mirror_index).await.map(drop)
+        let repo = self.open_repository().await?.archive();
+        mirror::push(&repo, &objects.with_prefix(ARCHIVE_DIR), mirror_index).await.map(drop)
     }
 
     /// Removes the segments that the newest `backups` backups do not need. Returns the number

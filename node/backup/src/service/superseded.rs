@@ -101,7 +101,8 @@ impl BackupService {
         let (_lock, (backups, segments)) = removed.await?;
         tracing::info!(backups, segments, "removed superseded backups");
         if let Some(objects) = self.open_mirror().await? {
-            mirror::push(dir, &objects, &mut None).await?;
+            let repo = self.open_repository().await?;
+            mirror::push(&repo, &objects, &mut None).await?;
             self.mirror_archive(&mut archive_index).await?;
         }
         *done_ms = before_ms.max(*done_ms);

@@ -397,7 +397,7 @@ async fn rows_of_a_missing_or_damaged_chunk_are_written_again() {
         node.put_random([message(0, 20)]);
         match damage {
             "missing" => fs::remove_file(repo.chunk_path(chunk.name)).unwrap(),
-            "found by the scrub" => scrub_for_a_cycle(&repo).await,
+            "index" | "found by the scrub" => scrub_for_a_cycle(&repo).await,
             "found by an erasure" => {
                 node.delete(message(1, 1));
                 assert!(matches!(node.try_back_up(repo, |_| {}).await, Err(Error::Damaged { .. })));
@@ -419,4 +419,9 @@ async fn lost_change_fails_the_checksum() {
     backup.groups[1].shard.as_mut().unwrap().conversations.pop();
     let error = node.restore(&backup).expect_err("a layer is missing").to_string();
     assert!(error.contains("do not match their checksum"), "{error}");
+    // The next merge of the oldest layer notices the loss.
+    node.repo().publish(&backup).unwrap();
+    node.put_random((20..120).map(|seq| message(0, seq)));
+    let next = node.back_up().await;
+    node.assert_restores(&next, &node.rows);
 }
