@@ -67,6 +67,15 @@ fn allocated_bytes(path: &Path) -> usize {
     usize::try_from(found.map(|file| file.blocks() * 512).sum::<u64>()).expect("a small size")
 }
 
+/// Returns every version of every row in the table files of a stopped node, decrypted.
+fn stored_text(data: &Path) -> String {
+    let tables = node::open_stopped_tables(data, None, &data.join("tables")).expect("intact");
+    let checkpoint = tables.checkpoint(&[]).expect("the default engine").wait().expect("open");
+    let versions = checkpoint.stored_versions().expect("readable");
+    let values: Vec<u8> = versions.into_iter().filter_map(|row| row.value).flatten().collect();
+    String::from_utf8_lossy(&values).into_owned()
+}
+
 async fn a_deleted_code_and_its_file_are_out_of_reach(alice: &TestUser, bob: &TestUser) {
     let (status, uploaded) = alice.rest.call("POST /asset", json!({})).await;
     assert_eq!(status, 201, "{uploaded}");
@@ -136,11 +145,23 @@ async fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
         segments.iter().all(|file| !file.exists() && !file.with_extension("spare").exists())
     });
 
+    let shrunk_at = node::Clock::now(&node::SystemClock).0;
+    eventually("a round has covered the whole expiry", || {
+        let last_round = std::fs::read_to_string(data.join("compaction.time")).unwrap_or_default();
+        last_round.trim().parse().is_ok_and(|at: u64| at > shrunk_at)
+    });
+
     cluster.restart(1);
     let page = alice.rest.retrying().get("/messages/alice").await;
     assert!(page.to_string().contains("stays"), "other messages survive a crash: {page}");
 
     cluster.kill(1);
+    let stored = stored_text(&data);
+    assert!(stored.contains("stays"));
+    let expired = (0..LARGE_MESSAGES).map(|number| incompressible_text(number)[..40].to_owned());
+    for erased in expired.chain(["314159", "edited"].map(str::to_owned)) {
+        assert!(!stored.contains(&erased), "{erased} is still in the tables");
+    }
     std::fs::write(tables.join("tables"), "synod-tables 1 fjall encrypted\n").expect("writable");
     assert_ne!(cluster.start_expecting_exit(1), 0);
     let log = cluster.nodes[0].log();

@@ -54,19 +54,12 @@ impl RowConverter {
         Ok(rows.into_iter().map(|(key, value)| (keys::staging(group, &key), value)).collect())
     }
 
-    /// Ends the conversion, and returns the rows that were held back.
-    ///
-    /// # Errors
-    /// None: no conversion from 0.1 holds a row back.
-    pub fn finish(self) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
-        Ok(Vec::new())
-    }
-
     fn convert_row(
         &mut self,
         key: Bytes,
         value: Bytes,
     ) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
+        // A `Key::MessageRef`, whose form of 0.1 no longer parses.
         if let [high, low, 0x30, rest @ ..] = &key[..] {
             return Ok(vec![self.convert_message_ref([*high, *low], rest, &value)?]);
         }

@@ -44,7 +44,10 @@ fn main() {
             (0..messages / 5).for_each(|_| writer.send(&*tables));
         });
     }
-    measure("flushing and erasing nothing", 1, || tables.compact().expect("compacted"));
+    measure("a message, until merges have ended", messages, || {
+        tables.compact().expect("compacted");
+        wait_until_idle();
+    });
     measure("a message in a scan of all rows", messages, || {
         let mut rows = tables.view(KeyRange::new(vec![0], vec![0xff])).expect("opened");
         while rows.next().expect("readable").is_some() {}
@@ -67,6 +70,14 @@ fn main() {
         "{stored} bytes stored a message; peak memory {} MB",
         proc_field("status", "VmHWM:") >> 10
     );
+}
+
+#[expect(clippy::disallowed_methods, reason = "the engine merges in real time")]
+fn wait_until_idle() {
+    let mut written = 0;
+    while std::mem::replace(&mut written, proc_field("io", "wchar:")) != written {
+        std::thread::sleep(std::time::Duration::from_secs(3));
+    }
 }
 
 fn key(conversation: u64, kind: u8, rest: &[u8]) -> Vec<u8> {
@@ -138,7 +149,7 @@ fn measure(what: &str, count: u64, job: impl FnOnce()) {
     let after = usage();
     let [cpu_us, read, written] =
         [0, 1, 2].map(|at| (after[at] - before[at]) as f64 / count as f64);
-    println!("{what:32} {cpu_us:11.1} µs {read:11.0} B read {written:11.0} B written");
+    println!("{what:36} {cpu_us:11.1} µs {read:11.0} B read {written:11.0} B written");
 }
 
 fn proc_field(file: &str, name: &str) -> u64 {

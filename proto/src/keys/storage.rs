@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-use super::{Key, Kind, RESERVED, parse};
+use super::{Key, Kind, RESERVED, decode_staging, parse};
 use crate::rows;
 
 const SLOT_BYTES: usize = 2;
@@ -49,6 +49,9 @@ pub fn random_suffix_len(key: &[u8]) -> usize {
 /// Returns whether the key alone tells something that goes with its row: whom a user has blocked,
 /// or the hash of a push address.
 pub fn is_key_private(key: &[u8]) -> bool {
+    if has_kind_byte(key, &[Kind::Staging]) {
+        return decode_staging(key).is_ok_and(|(_, final_key)| is_key_private(final_key));
+    }
     has_kind_byte(key, &[Kind::BlockListEntry, Kind::PushClaim])
         && matches!(parse(key), Ok(Key::BlockListEntry(..) | Key::PushClaim(_)))
 }
@@ -68,6 +71,7 @@ pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
             | Key::Usage(..)
             | Key::ChannelMember(..)
             | Key::ChannelUsage(..)
+            | Key::ChainCheckpoint(_)
             | Key::MessageRef(..)
             | Key::Attachment(..)
             | Key::Reply(..)
@@ -82,6 +86,7 @@ pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
             | Key::Scrub,
         ) => false,
         Ok(Key::ListEntry(..)) => new.is_none(),
+        Ok(Key::MessagePatch(..)) => loses_a_reaction(old, new.unwrap_or_default()),
         Ok(Key::Head(_)) => differs_in(old, new, |head: rows::Head| head.kind),
         Ok(Key::Device(..)) => differs_in(old, new, |device: rows::Device| device.name),
         Ok(Key::PushRegistration(..)) => {
@@ -99,6 +104,14 @@ pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
         }),
         _ => true,
     }
+}
+
+/// The reactions are the only content of a patch: edited fields have rows of their own.
+fn loses_a_reaction(old: &[u8], new: &[u8]) -> bool {
+    let [Ok(old), Ok(new)] = [old, new].map(rows::MessagePatch::decode) else { return true };
+    // Both lists are in the same order.
+    let mut kept = new.reactions.iter();
+    !old.reactions.iter().all(|reaction| kept.any(|other| other == reaction))
 }
 
 /// Returns whether a row is deleted, cannot be decoded, or changes in the part that `content` selects.
@@ -142,6 +155,25 @@ mod tests {
         assert_eq!(partition_len(&keys::feed(group, 1)), keys::feed_range(group).start.len());
         assert_eq!(partition_len(&keys::outbox(group, 1)), keys::outbox_range(group).start.len());
         assert_eq!(partition_len(&keys::applied(group)), keys::applied(group).len());
+    }
+
+    #[test]
+    fn only_removing_a_reaction_erases_from_a_patch() {
+        let key = keys::patch(conversation(), Seq(1));
+        let [one, two] = [1, 2].map(|count| {
+            rows::MessagePatch { reactions: vec![Default::default(); count], ..Default::default() }
+                .encode_to_vec()
+        });
+        assert!(!erases(&key, &one, Some(&two)));
+        assert!(erases(&key, &two, Some(&one)) && erases(&key, &one, None));
+    }
+
+    #[test]
+    fn staged_copy_of_a_private_key_is_private() {
+        assert!(is_key_private(&keys::staging(
+            GroupId(1),
+            &keys::block_list_entry(&ann(), &ann())
+        )));
     }
 
     #[test]

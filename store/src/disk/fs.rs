@@ -35,6 +35,8 @@ pub struct FsDisk {
     dir: PathBuf,
     /// If false, files are opened read-only and no lock file is created.
     writable: bool,
+    /// Whether its fsyncs count in `synod_disk_sync_seconds`.
+    is_timed: bool,
     /// The last reading of the free space, and its time.
     space: Arc<Mutex<Option<(DiskSpace, Duration)>>>,
 }
@@ -75,13 +77,18 @@ impl FsDisk {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed)?;
         }
-        Ok(Self { dir, writable: true, space: Arc::default() })
+        Ok(Self { dir, writable: true, is_timed: true, space: Arc::default() })
     }
 
     /// Uses `dir` for inspection: does not create it, and opens files read-only.
     #[must_use]
     pub fn read_only(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), writable: false, space: Arc::default() }
+        Self { dir: dir.into(), writable: false, is_timed: true, space: Arc::default() }
+    }
+
+    /// Leaves its fsyncs out of the latency metric, which is about those that a client waits for.
+    pub(crate) fn for_background_writes(self) -> Self {
+        Self { is_timed: false, ..self }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -96,27 +103,31 @@ impl FsDisk {
     }
 }
 
-struct FsFile(File);
+struct FsFile {
+    file: File,
+    is_timed: bool,
+}
 
 impl DiskFile for FsFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
+        self.file.read_exact_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        timed(&SYNC_SECONDS, || self.0.sync_data())
+        let sync = || self.file.sync_data();
+        if self.is_timed { timed(&SYNC_SECONDS, sync) } else { sync() }
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 }
 
@@ -136,14 +147,14 @@ impl DiskThread for FsThread {
 impl Disk for FsDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(self.writable).open(self.path(name))?;
-        Ok(Arc::new(FsFile(file)))
+        Ok(Arc::new(FsFile { file, is_timed: self.is_timed }))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         let file =
             options.read(true).write(true).create(true).truncate(true).open(self.path(name))?;
-        Ok(Arc::new(FsFile(file)))
+        Ok(Arc::new(FsFile { file, is_timed: self.is_timed }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -24,7 +24,8 @@ pub struct RowLayout {
     pub random_suffix_len: fn(&[u8]) -> usize,
     /// Whether a change removes content that must leave the disk.
     pub erases: fn(&Overwrite<'_>) -> bool,
-    /// Whether the key itself must leave the disk when its row is deleted.
+    /// Whether the key itself must leave the disk when its row is deleted. A list of changes then
+    /// has all rows that share its partition and its next byte, instead of the deletion.
     pub is_key_private: fn(&[u8]) -> bool,
 }
 

@@ -138,7 +138,8 @@ impl Tree {
     fn open(storage: Storage, file_bytes: u64) -> Result<Self, StoreError> {
         let names = storage.disk.list().map_err(|error| storage.io_error("list", "", &error))?;
         if !names.iter().any(|name| name == MANIFEST_FILE || parse_file_name(name).is_some()) {
-            Manifest::default().save(&storage)?;
+            Manifest::default().prepare(&storage)?;
+            Manifest::install_prepared(&storage)?;
         }
         let saved = Arc::new(Manifest::load(&storage)?);
         // The last process may have been killed between renaming this manifest and syncing that.
@@ -177,7 +178,9 @@ impl Tree {
     /// Makes `manifest` durable and current, and removes the files that are no longer in use.
     fn commit(&self, writer: &mut Writer, manifest: Arc<Manifest>) -> Result<(), StoreError> {
         if !Arc::ptr_eq(&manifest, &writer.saved) {
-            manifest.save(&self.storage).inspect_err(|error| self.record_failure(error))?;
+            manifest.prepare(&self.storage)?;
+            Manifest::install_prepared(&self.storage)
+                .inspect_err(|error| self.record_failure(error))?;
             *self.current.write() = Arc::clone(&manifest);
             writer.saved = manifest;
             writer.unsaved_steps = 0;
@@ -188,7 +191,7 @@ impl Tree {
     fn write(&self, changes: &[RowChange]) -> Result<(), StoreError> {
         // Bounded, because the oldest runs may take an hour to merge.
         for _ in RUNS_MAX..self.current().runs.len() {
-            self.compaction_step(compaction::merge_step)?;
+            self.merge_if_space_allows()?;
         }
         let mut writer = self.lock_writer()?;
         let mut next =
@@ -227,20 +230,25 @@ impl Tree {
         self.storage.disk.space().is_some_and(DiskSpace::is_low)
     }
 
-    fn merge_until_closed(&self, woken: &Receiver<()>) {
-        let step = |storage: &Storage, file_set: &mut FileSet, current: &Manifest| {
+    /// Takes one step of a merge, and returns whether it did.
+    fn merge_if_space_allows(&self) -> Result<bool, StoreError> {
+        let merged = self.compaction_step(|storage, file_set, current| {
             // While a long read keeps the inputs, a merge could fill the disk.
             let keeps_old_files = file_set.ids().len() > current.files().count();
             if keeps_old_files && self.is_space_low() {
                 return Ok(None);
             }
             compaction::merge_step(storage, file_set, current)
-        };
+        });
+        if matches!(merged, Err(StoreError::Full { .. })) { Ok(false) } else { merged }
+    }
+
+    fn merge_until_closed(&self, woken: &Receiver<()>) {
         let mut pause = IDLE_INTERVAL;
         while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
-            pause = match self.compaction_step(step) {
+            pause = match self.merge_if_space_allows() {
                 Ok(true) => Duration::ZERO,
-                Ok(false) | Err(StoreError::Full { .. }) => IDLE_INTERVAL,
+                Ok(false) => IDLE_INTERVAL,
                 Err(error) => {
                     tracing::error!(%error, "cannot compact the tables");
                     return self.record_failure(&error);
@@ -317,6 +325,10 @@ impl Tables for LsmTables {
     ) -> Result<Vec<Row>, StoreError> {
         let storage = &self.tree.storage;
         let manifest = self.tree.current();
+        let range = manifest.skip_empty_partitions(&storage.layout, range);
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
         let runs = runs_to_scan(storage, &manifest.runs, &range)?;
         let spec = ScanSpec { range, direction, after: 0, caching: Caching::Cached };
         let mut scan = MergedScan::new(runs, &spec);
@@ -372,7 +384,8 @@ impl Tables for LsmTables {
             compaction::clean_step(storage, file_set, current, scope)
         };
         while self.tree.compaction_step(step)? {
-            if self.tree.is_space_low() {
+            // While a long read keeps the old files, each step uses up space.
+            if self.tree.storage.disk.space().is_some_and(DiskSpace::is_critically_low) {
                 self.tree.wait_for_old_files()?;
             }
         }

@@ -40,8 +40,10 @@ pub(super) fn migrate(
         remove_dir(&dir.data_dir())?;
         let space = FsDisk::read_only(dir.path()).space();
         check_space(dir.path(), space.map_or(u64::MAX, |space| space.free_bytes))?;
-        let copied = copy(dir, marker.engine, options)?;
-        verify(dir, marker.engine, options, copied)?;
+        let copied = copy(dir, marker.engine, options)
+            .and_then(|copied| verify(dir, marker.engine, options, copied).map(|()| copied))
+            // If this fails too, the next start tries again.
+            .inspect_err(|_| drop(remove_dir(&dir.data_dir())))?;
         dir.sync()?;
         dir.replace_marker(marker)?;
         tracing::info!(rows = copied.rows, "the tables are migrated and verified");
@@ -81,9 +83,9 @@ fn copy(
     let copied = for_each_row("copying", (options.convert_rows)(old_rows), |(key, value)| {
         let mut batch = Batch::with_capacity(1);
         batch.put(key, value);
-        tables.write(batch)
+        tables.write(batch).map_err(|error| copy_failed(engine, error))
     })?;
-    tables.flush()?;
+    tables.flush().map_err(|error| copy_failed(engine, error))?;
     Ok(copied)
 }
 
@@ -95,17 +97,21 @@ fn verify(
 ) -> Result<(), StoreError> {
     let read = open_engine(engine, dir, options)
         .and_then(|tables| for_each_row("verifying", tables.view(KeyRange::all())?, |_| Ok(())));
-    let problem = match read {
-        Ok(found) if found == copied => return Ok(()),
-        Ok(found) => format!("wrote {copied:?}, but read {found:?}"),
-        Err(error) => error.to_string(),
-    };
-    // Not corruption, which would make the node give up the old tables too.
+    match read {
+        Ok(found) if found == copied => Ok(()),
+        Ok(found) => Err(copy_failed(engine, format!("wrote {copied:?}, but read {found:?}"))),
+        Err(error) => Err(copy_failed(engine, error)),
+    }
+}
+
+/// A fault in the copy is never reported as corruption, which would make the node give up the old
+/// tables too.
+fn copy_failed(engine: Engine, problem: impl std::fmt::Display) -> StoreError {
     let message = format!(
-        "the migrated tables failed their check ({problem}); those of version 0.1 are unchanged, \
-         so check the disk and start the node again"
+        "cannot migrate the tables ({problem}); those of version 0.1 are unchanged, so check the \
+         disk and start the node again"
     );
-    Err(StoreError::Engine { engine: engine.name(), message })
+    StoreError::Engine { engine: engine.name(), message }
 }
 
 /// Passes each row to `visit`, logs the progress, and returns the summary of all rows.

@@ -93,9 +93,12 @@ pub(super) fn open_engine(
         return Ok(Arc::new(BufferedTables::new(sled, SLED_WRITE_BUFFER_BYTES)?));
     }
     // The journal decides which file systems are good enough.
-    let disk = Arc::new(FsDisk::open_allowing_network_fs(data_dir)?);
+    let disk = Arc::new(FsDisk::open_allowing_network_fs(data_dir)?.for_background_writes());
     // It also keeps the directory locked for as long as anything can read it.
-    let on_corruption = Box::new(move || suspect::mark(dir.path()));
+    let on_corruption = Box::new(move |key: Option<&[u8]>| match key {
+        Some(key) => suspect::mark_from(dir.path(), key),
+        None => suspect::mark(dir.path()),
+    });
     let tree = LsmTables::open(disk, options, on_corruption)?;
     Ok(Arc::new(BufferedTables::new(tree, options.write_buffer_bytes)?))
 }

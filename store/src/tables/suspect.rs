@@ -28,6 +28,14 @@ pub(super) fn mark(dir: &Path) {
     }
 }
 
+/// Like [`mark`], but verification starts at `key`. From the beginning, it could take many starts of
+/// a large node to reach the damage.
+pub(super) fn mark_from(dir: &Path, key: &[u8]) {
+    if let Err(error) = std::fs::write(dir.join(SUSPECT_FILE), key) {
+        tracing::warn!(%error, "cannot mark the tables for verification at the next start");
+    }
+}
+
 /// Returns whether the tables in `dir` may be corrupt and have not been fully verified since.
 pub fn are_suspect(dir: impl AsRef<Path>) -> bool {
     dir.as_ref().join(SUSPECT_FILE).exists()

@@ -15,29 +15,21 @@ pub const ROW_LAYOUT: RowLayout = RowLayout {
 };
 
 pub(super) fn convert_rows_of_0_1(old: Box<dyn RowView>) -> Box<dyn RowView> {
-    Box::new(ConvertedRows { old, converter: Some(RowConverter::default()), ready: Vec::new() })
+    Box::new(ConvertedRows { old, converter: RowConverter::default(), ready: Vec::new() })
 }
 
 struct ConvertedRows {
     old: Box<dyn RowView>,
-    /// `None` after the last old row.
-    converter: Option<RowConverter>,
+    converter: RowConverter,
     ready: Vec<Row>,
 }
 
 impl RowView for ConvertedRows {
     fn next(&mut self) -> Result<Option<Row>, StoreError> {
         while self.ready.is_empty()
-            && let Some(mut converter) = self.converter.take()
+            && let Some((key, value)) = self.old.next()?
         {
-            let converted = match self.old.next()? {
-                Some((key, value)) => {
-                    let converted = converter.convert(key, value);
-                    self.converter = Some(converter);
-                    converted
-                }
-                None => converter.finish(),
-            };
+            let converted = self.converter.convert(key, value);
             // Not corruption: every replica would have this row, and all would give up their tables.
             self.ready = converted.map_err(|error| StoreError::IncompatibleDirectory {
                 path: super::TABLES_DIR.to_owned(),

@@ -140,7 +140,13 @@ impl Checkpoint {
             match resets.last_mut() {
                 Some(last) if is_reset && follows_reset => last.end = partition.range().end,
                 _ if is_reset => resets.push(partition.range()),
-                _ => {}
+                _ => {
+                    let KeyRange { start, end } = partition.range();
+                    let deletions =
+                        self.manifest.private_deletions.range(start.to_vec()..end.to_vec());
+                    let later = deletions.filter(|(_, at)| **at > since.generation);
+                    resets.extend(later.map(|(prefix, _)| KeyRange::with_prefix(prefix)));
+                }
             }
             follows_reset = is_reset;
         }
@@ -252,7 +258,7 @@ impl VerifiedScan {
                 let prefix = partition.prefix();
                 let detail =
                     format!("a row with the key prefix {prefix:02x?} is missing or altered");
-                return Err(storage.corrupt("", 0, detail));
+                return Err(storage.locate(storage.corrupt("", 0, detail), prefix));
             }
             self.unread.pop_front();
         }

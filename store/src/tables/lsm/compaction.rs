@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::block::Generation;
+use super::block::{Entry, Generation};
 use super::filter::KeyHash;
 use super::lookup::{RunLookup, find_newest};
 use super::manifest::{Manifest, Run, RunFile};
@@ -94,7 +94,8 @@ pub(super) fn clean_step(
     current: &Manifest,
     scope: CleaningScope,
 ) -> Result<Option<Manifest>, StoreError> {
-    // Oldest first: a tombstone can go only after the versions that it hides.
+    // Oldest first: a tombstone can go only after the versions that it hides. So a private key is
+    // dropped when its file has its turn, and does not make the new file due again.
     let found = current.runs.iter().enumerate().rev().find_map(|(position, run)| {
         Some((position, run.files.iter().position(|file| scope.includes(file))?))
     });
@@ -124,6 +125,13 @@ struct Copied {
     next_key: Option<Vec<u8>>,
 }
 
+/// Returns whether a tombstone must stay for incremental readers, even if it hides nothing.
+fn is_kept_for_readers(storage: &Storage, manifest: &Manifest, tombstone: Entry<'_>) -> bool {
+    let partition = manifest.partitions.get(&storage.layout.partition(tombstone.key));
+    partition.is_some_and(|partition| tombstone.written > partition.tombstone_horizon)
+        && !(storage.layout.is_key_private)(tombstone.key)
+}
+
 /// Copies the entries of the runs `inputs` that are still needed, until one file is full.
 fn copy_live_entries(
     storage: &Storage,
@@ -146,12 +154,7 @@ fn copy_live_entries(
         if find_newest(&mut newer, entry.key, hash)?.is_some() {
             continue;
         }
-        let is_old_tombstone = entry.value.is_none()
-            && manifest
-                .partitions
-                .get(&storage.layout.partition(entry.key))
-                .is_some_and(|partition| entry.written <= partition.tombstone_horizon);
-        if !is_old_tombstone {
+        if entry.value.is_some() || is_kept_for_readers(storage, manifest, entry) {
             output.add(entry, hash)?;
         } else if find_newest(&mut older, entry.key, hash)?.is_some() {
             output.add(entry, hash)?;

@@ -3,10 +3,10 @@
 //! Each key is looked up first. For a new key that costs a few filter probes. For a known one it
 //! yields the value that is replaced, and so keeps the summaries and each file's garbage current.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::block::Entry;
+use super::block::{Entry, Generation};
 use super::filter::KeyHash;
 use super::lookup::{Found, RunLookup, find_newest};
 use super::manifest::{Manifest, PartitionState, Run, RunFile};
@@ -30,6 +30,7 @@ pub(super) fn ingest(
         generation: next.generation,
         lookups: RunLookup::for_batch(storage, &current.runs),
         runs: &mut next.runs,
+        private_deletions: &mut next.private_deletions,
         output: RunWriter::new(storage, file_set),
     };
     let partitions = Arc::make_mut(&mut next.partitions);
@@ -47,8 +48,6 @@ pub(super) fn ingest(
         // From here on, an incremental reader is better off reading the rows that are left.
         if state.deleted_bytes > state.summary.bytes {
             state.tombstone_horizon = next.generation;
-        }
-        if state.tombstone_horizon == next.generation {
             state.deleted_bytes = 0;
             new_horizons.insert(partition);
         }
@@ -63,10 +62,11 @@ pub(super) fn ingest(
 
 struct BatchWriter<'a> {
     layout: &'a RowLayout,
-    generation: u64,
+    generation: Generation,
     lookups: Vec<RunLookup<'a>>,
     /// The next manifest's copy of the runs that `lookups` search.
     runs: &'a mut [Run],
+    private_deletions: &'a mut Arc<BTreeMap<Vec<u8>, Generation>>,
     output: RunWriter<'a>,
 }
 
@@ -98,8 +98,8 @@ impl BatchWriter<'_> {
             partition.deleted_bytes += if new.is_none() { removed.bytes } else { 0 };
             let erases_key = new.is_none() && (self.layout.is_key_private)(key);
             if erases_key {
-                // Not even the tombstone may stay.
-                partition.tombstone_horizon = self.generation;
+                let prefix = key.get(..=(self.layout.partition_len)(key)).unwrap_or(key);
+                Arc::make_mut(self.private_deletions).insert(prefix.to_vec(), self.generation);
             }
             if erases_key || (self.layout.erases)(&Overwrite { key, old, new }) {
                 entry.erased = self.generation;

@@ -52,7 +52,11 @@ impl<'a> RunLookup<'a> {
         hash: KeyHash,
     ) -> Result<Option<Found<'_>>, StoreError> {
         let is_merged = !self.run.start.is_empty() && key < &self.run.start[..];
-        if is_merged { Ok(None) } else { self.find_stored(key, hash) }
+        if is_merged {
+            return Ok(None);
+        }
+        let storage = self.storage;
+        self.find_stored(key, hash).map_err(|error| storage.locate(error, key))
     }
 
     /// Like [`Self::find`], but also finds an entry that a merge has already copied to its output.

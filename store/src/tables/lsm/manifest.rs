@@ -28,6 +28,9 @@ pub(super) struct Manifest {
     /// Newest first: the first run that has a key has its current version.
     pub(super) runs: Vec<Run>,
     pub(super) partitions: Arc<BTreeMap<Partition, PartitionState>>,
+    /// When a private key was last deleted, by its partition's prefix and its next byte. Its tombstone
+    /// cannot stay, so an incremental reader must read all rows with that prefix again.
+    pub(super) private_deletions: Arc<BTreeMap<Vec<u8>, Generation>>,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -63,7 +66,8 @@ pub(super) struct Garbage {
     pub(super) erased_since: Option<Generation>,
     /// About how many of its entry bytes a rewrite would drop.
     pub(super) dead_bytes: u64,
-    /// The bytes of its tombstones that are not yet counted as dead.
+    /// The bytes of its tombstones that were needed when it was written. They move to `dead_bytes`
+    /// when a partition of the file gets a new tombstone horizon.
     pub(super) tombstone_bytes: u64,
 }
 
@@ -110,6 +114,18 @@ impl Manifest {
             .take_while(|(partition, _)| partition.range().end <= range.end)
     }
 
+    /// Returns `range` without the partitions at its start that have no rows. After a shard has been
+    /// deleted, those may hold millions of tombstones.
+    pub(super) fn skip_empty_partitions(&self, layout: &RowLayout, range: KeyRange) -> KeyRange {
+        let first = self
+            .partitions
+            .range(layout.partition(&range.start)..)
+            .take_while(|(partition, _)| partition.prefix() < &range.end[..])
+            .find(|(_, state)| state.summary.rows > 0);
+        let start = first.map_or(&range.end[..], |(partition, _)| partition.prefix());
+        if start > &range.start[..] { KeyRange::new(start.to_vec(), range.end) } else { range }
+    }
+
     pub(super) fn load(storage: &Storage) -> Result<Self, StoreError> {
         let stored = storage.disk.open(MANIFEST_FILE).and_then(|file| {
             let mut stored = vec![0; file.len()? as usize];
@@ -120,12 +136,16 @@ impl Manifest {
             .map_err(|error| storage.corrupt(MANIFEST_FILE, 0, error.to_string()))
     }
 
-    /// Replaces the manifest on disk. After an error, it may be the old or the new one.
-    pub(super) fn save(&self, storage: &Storage) -> Result<(), StoreError> {
+    /// Writes this manifest beside the current one, for [`Self::install_prepared`].
+    pub(super) fn prepare(&self, storage: &Storage) -> Result<(), StoreError> {
         let mut contents = Vec::new();
         let plain = postcard::to_stdvec(self).expect("all lengths are known");
         storage.seal(MANIFEST_FILE, &plain, &mut contents);
-        storage.write_file(MANIFEST_TEMP_FILE, &contents)?;
+        storage.write_file(MANIFEST_TEMP_FILE, &contents)
+    }
+
+    /// Replaces the manifest on disk. After an error, it may be the old or the new one.
+    pub(super) fn install_prepared(storage: &Storage) -> Result<(), StoreError> {
         // The names of the new files must be durable before the manifest that lists them.
         storage.sync_dir()?;
         let renamed = storage.disk.rename(MANIFEST_TEMP_FILE, MANIFEST_FILE);

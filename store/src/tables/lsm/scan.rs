@@ -65,6 +65,13 @@ impl RunCursor<'_> {
 
     /// Moves to the next entry. Returns false at the end.
     fn advance(&mut self, storage: &Storage) -> Result<bool, StoreError> {
+        self.walk(storage).map_err(|error| {
+            let file_start = self.file.as_ref().map_or(&[][..], |file| &file.first_key);
+            storage.locate(error, file_start.max(&self.spec.range.start))
+        })
+    }
+
+    fn walk(&mut self, storage: &Storage) -> Result<bool, StoreError> {
         let ScanSpec { direction, after, caching, .. } = self.spec;
         loop {
             let depth = self.path.len();

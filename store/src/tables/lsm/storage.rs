@@ -58,8 +58,9 @@ impl Weighter<Extent, CachedItem> for ByMemory {
     }
 }
 
-/// Called when a file turns out to be corrupt.
-pub(in crate::tables) type OnCorruption = Box<dyn Fn() + Send + Sync>;
+/// Called when a file turns out to be corrupt, and again with a key shortly before the damage if
+/// that is known.
+pub(in crate::tables) type OnCorruption = Box<dyn Fn(Option<&[u8]>) + Send + Sync>;
 
 pub(super) struct Storage {
     pub(super) disk: Arc<dyn Disk>,
@@ -100,8 +101,16 @@ impl Storage {
     }
 
     pub(super) fn corrupt(&self, name: &str, offset: u32, detail: impl Into<String>) -> StoreError {
-        (self.on_corruption)();
+        (self.on_corruption)(None);
         StoreError::corrupt(self.path(name), offset.into(), detail)
+    }
+
+    /// Passes `error` on. If it is corruption, reports that a scan from `key` will meet it.
+    pub(super) fn locate(&self, error: StoreError, key: &[u8]) -> StoreError {
+        if matches!(error, StoreError::Corrupt { .. }) {
+            (self.on_corruption)(Some(self.layout.partition(key).prefix()));
+        }
+        error
     }
 
     pub(super) fn io_error(

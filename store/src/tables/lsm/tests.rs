@@ -44,7 +44,7 @@ fn new_disk() -> MemoryDisk {
 }
 
 fn try_open(disk: &MemoryDisk, options: &TablesOptions) -> Result<LsmTables, StoreError> {
-    LsmTables::open(Arc::new(disk.clone()), options, Box::new(|| ()))
+    LsmTables::open(Arc::new(disk.clone()), options, Box::new(|_| ()))
 }
 
 fn open(disk: &MemoryDisk) -> LsmTables {
@@ -254,6 +254,19 @@ fn crash_at_any_operation_loses_no_batch_and_no_pending_erasure() {
 }
 
 #[test]
+fn deleting_a_private_key_resets_only_the_rows_of_its_kind() {
+    let tables = open(&new_disk());
+    tables.write(numbered_batch(0)).expect("written");
+    let since = checkpoint(&tables).id();
+    let mut batch = Batch::new();
+    batch.delete(vec![2, 2, 0]);
+    tables.write(batch).expect("written");
+    let mut changes = checkpoint(&tables).into_changes(since);
+    assert_eq!(changes.next_change(), Ok(Some(Change::Reset(KeyRange::with_prefix(&[2, 2])))));
+    assert_eq!(changes.next_change(), Ok(None));
+}
+
+#[test]
 fn failed_sync_fails_all_later_changes() {
     let disk = new_disk();
     let tables = open(&disk);
@@ -296,7 +309,7 @@ fn any_flipped_bit_or_missing_file_is_reported_as_corruption() {
     let assert_corrupt = |disk: MemoryDisk, what: &str| {
         let is_reported = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_reported);
-        let report = Box::new(move || flag.store(true, Ordering::SeqCst));
+        let report = Box::new(move |_: Option<&[u8]>| flag.store(true, Ordering::SeqCst));
         let read =
             LsmTables::open(Arc::new(disk), &options, report).and_then(|tables| all_rows(&tables));
         assert!(matches!(read, Err(StoreError::Corrupt { .. })), "{what}: {read:?}");

@@ -72,6 +72,9 @@ fn interrupted_migration_starts_again_and_converts_once() {
             ROWS_LEFT.set(rows_left);
             assert_eq!(open_and_read(dir.path(), engine, stop_midway), Err(StoreError::Closed));
         }
+        // A killed process would also leave part of its copy.
+        std::fs::create_dir_all(dir.path().join("rows")).expect("created");
+        std::fs::write(dir.path().join("rows/manifest"), "torn").expect("written");
         assert_eq!(open_and_read(dir.path(), engine, |rows| rows), Ok(rows()));
         // As if the process had died after replacing the marker.
         write_old_files(dir.path(), engine);
@@ -88,7 +91,7 @@ fn old_files_stay_if_the_copy_lacks_rows() {
     let one_key: ConvertRows =
         |rows| Box::new(Mapped(rows, |row| Ok(row?.map(|(_, value)| (Bytes::from("key"), value)))));
     let error = open_and_read(dir.path(), Engine::Lsm, one_key).expect_err("rows are lost");
-    assert!(error.to_string().contains("failed their check"), "{error}");
+    assert!(error.to_string().contains("0.1 are unchanged"), "{error}");
     assert_eq!(open_and_read(dir.path(), Engine::Lsm, |rows| rows), Ok(rows()));
 }
 

@@ -37,7 +37,6 @@ fn convert(rows: &[Row]) -> Vec<Row> {
     for (key, value) in rows.iter().cloned() {
         converted.extend(converter.convert(key, value).expect("a valid row"));
     }
-    converted.extend(converter.finish().expect("valid rows"));
     converted.sort();
     converted
 }

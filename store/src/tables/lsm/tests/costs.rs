@@ -113,6 +113,9 @@ fn deleting_all_rows_leaves_no_files() {
         let mut batch = Batch::new();
         all_rows(tables).expect("readable").into_keys().for_each(|key| batch.delete(key));
         tables.write(batch).expect("written");
+        history.disk.take_traffic();
+        assert_eq!(tables.scan(KeyRange::all(), Direction::Ascending, 1), Ok(Vec::new()));
+        assert_eq!(history.disk.take_traffic().read_bytes, 0, "a scan reads no tombstones");
         tables.compact().expect("compacted");
     });
     assert_eq!(history.disk.list().expect("readable"), [MANIFEST_FILE]);
