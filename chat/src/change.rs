@@ -122,6 +122,9 @@ impl ChangeKind {
 }
 
 /// The accumulated edits, deletion and reactions of one message, stored beside the original.
+///
+/// `text` and `metadata` have their own rows. Readers get them, but a patch that is prefetched for a
+/// command that does not need them, such as a reaction, lacks them even if [`Self::is_edited`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagePatch {
     /// The current text, if an edit has replaced it and the message is not deleted.

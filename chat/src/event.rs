@@ -148,7 +148,8 @@ pub struct WriteSet {
 pub struct ExpiryWriteSet {
     /// All messages up to this seq have expired.
     pub up_to: Seq,
-    /// The messages to delete, with their patches.
+    /// The messages that expire with this command. Their rows and patches are deleted, and the
+    /// shard uses this list to evict them from its caches.
     pub removed: Vec<Seq>,
     /// The hash chain after message `up_to`, from which the remaining messages are verified.
     pub checkpoint: crate::Chain,

@@ -36,7 +36,8 @@ pub enum CleanupCommand {
         user: UserId,
         /// The message reacted to.
         seq: Seq,
-        /// The change that recorded the reaction.
+        /// The change that recorded the reaction. It is only validated: 0.1 refused a number outside
+        /// the change log, and replaying its commands must give the same state.
         change: ChangeNumber,
     },
     /// Closes a direct conversation for good, because one of its users was deleted.

@@ -63,6 +63,8 @@ async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
     });
     assert_eq!(anna_chat.request_change(edit).await["change"], json!(1));
     send_to_group(&mut anna_chat, "ret-group", "m2").await;
+    let read_path = format!("/v1/conversations/{conversation}/read");
+    ben.request_ok("PUT", &read_path, Some(&json!({ "sequence": 1 }))).await;
     let path = "/v1/groups/ret-group/retention";
     let set = anna.request_ok("PUT", path, Some(&retain_seconds(1))).await;
     assert_eq!(set, json!({ "conversationId": conversation, "retention": { "seconds": 1 } }));
@@ -77,11 +79,9 @@ async fn expired_messages_are_erased_on_every_node_and_seqs_continue() {
     let third = send_to_group(&mut anna_chat, "ret-group", "m3").await;
     assert_eq!(third["sequence"], json!(3), "seqs continue without a gap");
     let retry = anna_chat.group_message("ret-group", "m1", "secret m1");
-    assert_eq!(
-        anna_chat.send_ok(retry).await["sequence"],
-        json!(1),
-        "a retry of an expired message is still deduplicated"
-    );
+    let ack = anna_chat.send_ok(retry).await;
+    assert_eq!(ack["sequence"], json!(1), "a retry of an expired message is still deduplicated");
+    assert_eq!((&ack["delivered"], &ack["read"]), (&json!(true), &json!(true)), "{ack}");
     for node in cluster.node_ids() {
         let via_node = ben.via(cluster.plain_address(node));
         let page = via_node.request_ok("GET", "/messages/ret-group", None).await;

@@ -99,7 +99,7 @@ pub(crate) async fn send(
         counts: matches!(to, Recipient::Group(_)).then_some((0, 0)),
     };
     let (code, status) = if is_duplicate {
-        (StatusCode::OK, acknowledged_status(&state.shards, id, known).await?)
+        (StatusCode::OK, acknowledged_status(&state.shards, id, &caller.user, known).await?)
     } else {
         record_stored(&state.trace, id, received_at.elapsed(), state.clock.now_us());
         (StatusCode::CREATED, known)

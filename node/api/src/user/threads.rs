@@ -114,6 +114,8 @@ impl Query for ReadThread {
         seqs.retain(|seq| visible.contains(*seq));
         let mut page = visible.empty_page();
         let mut size = PageSize::new(PAGE_BYTES_MAX);
+        // The cursor also passes messages that have expired since `seqs` was read.
+        let mut last_read = None;
         for seq in seqs.iter().take(self.limit) {
             let found = shard.messages(id, MessageRange::single(*seq))?;
             let patches = visible.patches(shard, &found)?;
@@ -122,9 +124,10 @@ impl Query for ReadThread {
             }
             page.messages.extend(found);
             page.patches.extend(patches);
+            last_read = Some(*seq);
         }
-        let last = page.messages.last().filter(|last| Some(&last.seq) != seqs.last());
-        let next = last.map(chat::Message::canonical_id);
+        let last = last_read.filter(|last| Some(last) != seqs.last());
+        let next = last.map(|seq| CanonicalId { conversation: id, seq });
         let statuses = DeliveryStatuses::read(shard, &page.messages)?;
         Ok(ThreadReplies { page, statuses, next })
     }

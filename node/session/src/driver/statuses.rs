@@ -119,9 +119,11 @@ impl Driver {
         let Some(codec) = self.codec.as_json() else { return };
         let mut reads = Vec::new();
         for (id, known) in codec.outdated_acks() {
+            // Only an authenticated connection can have sent a message.
+            let Some(identity) = &self.identity else { break };
+            let read = acknowledged_status(shards, id, &identity.user, known);
             reads.push(async move {
-                let status =
-                    paced_timeout(READ_TIMEOUT, acknowledged_status(shards, id, known)).await;
+                let status = paced_timeout(READ_TIMEOUT, read).await;
                 let status =
                     status.unwrap_or_else(|_| Err(problems::from_route(&RouteError::Unknown)));
                 ((id.conversation, id.seq), status)

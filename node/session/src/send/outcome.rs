@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use auth::rate_limits::OVERLOAD_RETRY_AFTER;
-use chat::{CanonicalId, CommitInfo, Outcome, Refusal};
+use chat::{CanonicalId, CommitInfo, Outcome, Refusal, UserId};
 use metrics::{Counter, counter};
 use proto::DeliveryStatus;
 use proto::{Problem, ProblemCode};
@@ -88,9 +88,11 @@ pub async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result<(), Ro
 pub async fn acknowledged_status(
     shards: &Shards,
     id: CanonicalId,
+    sender: &UserId,
     known: DeliveryStatus,
 ) -> Result<DeliveryStatus, Problem> {
-    let current = shards.query(ReadStatus::from(id)).await;
+    let query = ReadStatus { id: id.conversation, seq: id.seq, sender: sender.clone() };
+    let current = shards.query(query).await;
     let current = current.map_err(|_| problems::from_route(&RouteError::Unknown))?;
     Ok(current.map_or(known, |current| DeliveryStatus {
         delivered: current.delivered || known.delivered,

@@ -1,14 +1,13 @@
 //! The reads of a conversation's shard that precede or follow a send.
 
 use chat::{
-    CanonicalId, ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Role,
-    Seq, UserId,
+    ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Role, Seq, UserId,
 };
 use proto::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::batch::{Batch, KeyRead};
-use shard::read::history::{DeliveryStatuses, MessageRange, is_contact_group};
+use shard::read::history::{DeliveryStatuses, is_contact_group};
 use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
 use shard::state::ShardReader;
 use store::StoreError;
@@ -136,17 +135,12 @@ impl Query for ReadOwners {
     }
 }
 
-/// Reads the delivery status of a message, if the replica has it.
+/// Reads the delivery status of a message, even an expired one, if the replica has applied it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadStatus {
-    id: ConversationId,
-    seq: Seq,
-}
-
-impl From<CanonicalId> for ReadStatus {
-    fn from(message: CanonicalId) -> Self {
-        Self { id: message.conversation, seq: message.seq }
-    }
+    pub(super) id: ConversationId,
+    pub(super) seq: Seq,
+    pub(super) sender: UserId,
 }
 
 impl Query for ReadStatus {
@@ -158,9 +152,9 @@ impl Query for ReadStatus {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<DeliveryStatus>, QueryError> {
-        let messages = shard.messages(self.id, MessageRange::single(self.seq))?;
-        let statuses = DeliveryStatuses::read(shard, &messages)?;
-        Ok(messages.first().map(|message| statuses.status_of(message)))
+        let view = shard.view(self.id, &[&self.sender])?;
+        let view = view.filter(|view| self.seq <= view.head.last_seq);
+        Ok(view.map(|view| DeliveryStatuses::new(Some(view)).status_at(self.seq, &self.sender)))
     }
 }
 

@@ -69,8 +69,8 @@ async fn read_barrier(shards: &Shards, slot: u16) -> Result<(), Problem> {
     shards.router().read_barrier(slot).await.map_err(|error| problems::from_route(&error))
 }
 
-/// Removes the reactions of `user` to `message`, or to all messages of a conversation, and erases
-/// them from the change log, including those since replaced. Reads the whole change log.
+/// Removes the reaction of `user` to `message`, which reads one patch, or their reactions to all
+/// messages of a conversation, which reads its whole change log.
 ///
 /// # Errors
 /// A routing or storage error.
@@ -84,11 +84,10 @@ pub async fn erase_reactions(
     while let Some(after) = next {
         tokio::task::yield_now().await;
         let FoundReactions { reactions, last } =
-            shards.query(FindReactions { id, user: user.clone(), after }).await?;
-        let wanted = reactions.into_iter().filter(|(seq, _)| message.is_none_or(|it| it == *seq));
+            shards.query(FindReactions { id, user: user.clone(), message, after }).await?;
         let erase =
             |(seq, change)| CleanupCommand::EraseReaction { user: user.clone(), seq, change };
-        propose_all(shards, id, wanted.map(erase).collect()).await?;
+        propose_all(shards, id, reactions.into_iter().map(erase).collect()).await?;
         next = last;
     }
     Ok(())
@@ -120,11 +119,12 @@ pub(super) async fn propose_step(
     }
 }
 
-/// Finds the reactions of `user` in one page of a conversation's change log.
+/// Finds the reactions of `user` to `message`, or else in one page of a conversation's change log.
 #[derive(Serialize, Deserialize)]
 struct FindReactions {
     id: ConversationId,
     user: UserId,
+    message: Option<Seq>,
     after: ChangeNumber,
 }
 
@@ -147,6 +147,11 @@ impl Query for FindReactions {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        if let Some(seq) = self.message {
+            let patch = shard.patches(self.id, seq, seq)?.remove(&seq).unwrap_or_default();
+            let found = patch.reactions.get(&self.user).map(|reaction| (seq, reaction.change));
+            return Ok(FoundReactions { reactions: Vec::from_iter(found), last: None });
+        }
         let page = shard.changes(self.id, self.after, CHANGES_PER_PAGE)?;
         let reactions = page.iter().filter_map(|change| match &change.kind {
             ChangeKind::Reacted { seq, reaction }

@@ -14,9 +14,9 @@ use crate::{Result, counters};
 const MIB: f64 = 1024.0 * 1024.0;
 /// How much a mean may grow from the second third of the run to the last.
 const GROWTH_MAX: f64 = 1.1;
-/// An expired message leaves its ids and its link of the hash chain, so that a retry is still a
-/// duplicate and the chain can be verified. This is the limit for one copy of them.
-const REMAINDER_BYTES_MAX: f64 = 250.0;
+/// An expired message leaves its deduplication row, so that a retry is still a duplicate: about 40
+/// bytes on disk, or 50 uncompressed with its key. This is the limit for one copy of it.
+const REMAINDER_BYTES_MAX: f64 = 64.0;
 /// The title of each resource, and how many copies of those remainders it holds. Those without any
 /// belong to the process, and so are judged on the node that is never restarted. The leader keeps
 /// two backups, and the node that led during its pause has a third until two later ones exist.

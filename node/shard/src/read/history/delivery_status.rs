@@ -1,7 +1,7 @@
 //! Computes the delivery status of messages: whether they were delivered and read and, in groups,
 //! by how many members. A channel has no receipts, so its messages keep the status of a new one.
 
-use chat::{ConversationKind, ConversationView, Message, ReceiptWatermarks, UserId};
+use chat::{ConversationKind, ConversationView, Message, ReceiptWatermarks, Seq, UserId};
 use proto::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -34,16 +34,20 @@ impl DeliveryStatuses {
 
     /// Returns the delivery status of `message`, not counting its sender.
     pub fn status_of(&self, message: &Message) -> DeliveryStatus {
+        self.status_at(message.seq, &message.sender)
+    }
+
+    /// Like [`Self::status_of`], for the message of `sender` at `seq`, which may have expired.
+    pub fn status_at(&self, seq: Seq, sender: &UserId) -> DeliveryStatus {
         let Some((view, watermarks)) = &self.0 else { return DeliveryStatus::default() };
         if view.head.is_channel() {
             return DeliveryStatus { delivered: false, read: false, counts: Some((0, 0)) };
         }
-        let sender = &message.sender;
         let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         DeliveryStatus {
-            delivered: message.seq <= watermarks.delivered(sender),
-            read: watermarks.is_read(message.seq, sender),
-            counts: is_group.then(|| view.receipt_counts(message.seq, sender)),
+            delivered: seq <= watermarks.delivered(sender),
+            read: watermarks.is_read(seq, sender),
+            counts: is_group.then(|| view.receipt_counts(seq, sender)),
         }
     }
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chat::{CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, Seq, UserId};
+use chat::{
+    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, MessagePatch, Seq,
+    UserId,
+};
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +165,7 @@ impl PageReader<'_> {
         if direction == Direction::NewestFirst {
             messages.reverse();
         }
-        Ok(HistoryPage { messages, patches, ..self.visible.empty_page() })
+        self.page_of(messages, patches, after)
     }
 
     /// Reads the message at `seq` with half a page on each side. If one side has fewer messages,
@@ -179,11 +182,34 @@ impl PageReader<'_> {
         let mut messages: Vec<Message> = older.messages.into_iter().take(older_count).collect();
         messages.reverse();
         messages.extend(newer.messages.into_iter().take(limit - older_count));
+        // Messages may have expired between the two scans, and a page must not skip any.
+        if let Some(gap) = messages.windows(2).position(|pair| pair[0].seq.next() != pair[1].seq) {
+            messages.drain(..=gap);
+        }
         let patches = older.patches.into_iter().chain(newer.patches);
         let patches = patches
             .filter(|(seq, _)| messages.binary_search_by_key(seq, |kept| kept.seq).is_ok())
             .collect();
-        Ok(HistoryPage { messages, patches, ..self.visible.empty_page() })
+        self.page_of(messages, patches, hidden)
+    }
+
+    /// Builds the page of `messages`, which are ascending and above `after`. If it starts later,
+    /// it also reports the messages before it that have expired since the head was read.
+    fn page_of(
+        &self,
+        messages: Vec<Message>,
+        patches: BTreeMap<Seq, MessagePatch>,
+        after: Seq,
+    ) -> Result<HistoryPage, Problem> {
+        let mut page = HistoryPage { messages, patches, ..self.visible.empty_page() };
+        let preceding = page.messages.first().map_or(page.last_seq, |first| Seq(first.seq.0 - 1));
+        if preceding > after {
+            let expired = self.replica.expired_up_to(self.visible.id);
+            let expired = expired.map_err(|error| problems::from_store(&error))?.min(preceding);
+            page.expired = page.expired.max(expired);
+            page.visible_from = page.visible_from.max(expired.next());
+        }
+        Ok(page)
     }
 
     /// Reads up to a page of the messages between `after` and `before`, both exclusive.
