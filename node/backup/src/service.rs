@@ -109,6 +109,8 @@ struct RunState {
     retry_at: Option<Instant>,
     /// The start of the newest stored backup, in Unix milliseconds, when the directory was last read.
     newest_at_ms: Option<u64>,
+    /// The Unix seconds in the ids of the latest backups, which had consecutive ones.
+    used_seconds: std::ops::Range<u64>,
 }
 
 impl RunState {
@@ -182,12 +184,18 @@ impl BackupService {
     pub fn start(&self) -> Result<BackupId, Error> {
         let deps = &self.0.deps;
         let at = deps.clock.now();
-        let id = format!("{}-n{}", time::compact(at.0), deps.config.node);
-        let id: BackupId = id.parse().expect("a timestamp and a node id form a valid backup id");
         let mut state = self.0.state.lock();
         if state.running.is_some() {
             return Err(Error::Busy);
         }
+        // A small backup takes less than a second, and the next must not replace it.
+        let second = at.0 / 1000;
+        if !state.used_seconds.contains(&second) {
+            state.used_seconds = second..second;
+        }
+        let id = format!("{}-n{}", time::compact(state.used_seconds.end * 1000), deps.config.node);
+        let id: BackupId = id.parse().expect("a timestamp and a node id form a valid backup id");
+        state.used_seconds.end += 1;
         state.running = Some((id.clone(), at));
         drop(state);
         let this = self.clone();

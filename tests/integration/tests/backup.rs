@@ -6,7 +6,7 @@ use std::time::Duration;
 use node::backup::{self, RestoreSource};
 use serde_json::Value;
 use tests::backups::{back_up, backup_source, backup_status, timestamp_ms, verify};
-use tests::{Cluster, advance, cluster_test, holds_after, now_ms};
+use tests::{Cluster, cluster_test, holds_after, now_ms};
 
 /// Time for a backup that is due every second to start and to fail.
 const FAILURE_DELAY: Duration = Duration::from_secs(3);
@@ -26,9 +26,8 @@ async fn later_backups_are_incremental_and_old_ones_are_pruned() {
     let first = back_up(&cluster, 1).await;
     assert_eq!(first["newBytes"], first["bytes"], "{first}");
     chat.send_text_ok("ben", "one more", "one more").await;
-    // Backup ids are timestamps in whole seconds.
-    advance(Duration::from_millis(1100)).await;
     let second = back_up(&cluster, 1).await;
+    assert_ne!(first["id"], second["id"], "even within one second");
     let share = second["newBytes"].as_f64().expect("a number")
         / second["bytes"].as_f64().expect("a number");
     assert!(share < 0.5, "a fraction of {share} was written again: {second}");
@@ -38,7 +37,6 @@ async fn later_backups_are_incremental_and_old_ones_are_pruned() {
             verify(&RestoreSource { backup: Some(id), ..backup_source(&cluster, 1) }).await;
         assert_eq!(verified.expect("readable").report.problems, Vec::<String>::new());
     }
-    advance(Duration::from_millis(1100)).await;
     back_up(&cluster, 1).await;
     let remaining =
         backup::list(&backup_source(&cluster, 1).dir).expect("the backup directory is readable");
