@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use proptest::prelude::*;
+use rustix::io::Errno;
 
 use super::*;
 use crate::disk::InjectedFault;
@@ -329,6 +330,20 @@ fn any_flipped_bit_or_missing_file_is_reported_as_corruption() {
     }
     let other_key = TablesOptions { cipher: Some(new_cipher()), ..options };
     assert!(matches!(try_open(&intact, &other_key), Err(StoreError::WrongKey { .. })));
+}
+
+#[test]
+fn corruption_marks_tables_suspect_but_a_full_disk_does_not() {
+    for (errno, is_corruption) in [(Errno::IO, true), (Errno::NOSPC, false), (Errno::MFILE, false)]
+    {
+        let is_marked = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_marked);
+        let mark = Box::new(move |_: Option<&[u8]>| flag.store(true, Ordering::SeqCst));
+        let storage = Storage::new(Arc::new(new_disk()), &options(), mark);
+        let error = storage.read_error(MANIFEST_FILE, 0, &errno.into());
+        assert_eq!(matches!(error, StoreError::Corrupt { .. }), is_corruption, "{error}");
+        assert_eq!(is_marked.load(Ordering::SeqCst), is_corruption, "{error}");
+    }
 }
 
 #[test]
