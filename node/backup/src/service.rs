@@ -109,7 +109,8 @@ struct RunState {
     retry_at: Option<Instant>,
     /// The start of the newest stored backup, in Unix milliseconds, when the directory was last read.
     newest_at_ms: Option<u64>,
-    /// The Unix seconds in the ids of the latest backups, which had consecutive ones.
+    /// The Unix seconds that the latest backup ids have taken. A backup that starts in one of them
+    /// is named after the first free second.
     used_seconds: std::ops::Range<u64>,
 }
 
