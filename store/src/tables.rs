@@ -28,7 +28,10 @@ pub use self::layout::{Overwrite, Partition, RowLayout, RowSummary};
 pub use self::lsm::{Change, Changes, Checkpoint, CheckpointId, PendingCheckpoint};
 pub use self::memory::MemoryTables;
 pub use self::migration::ConvertRows;
-pub use self::open::{TablesOptions, check_format, is_open_elsewhere, open_tables, stored_engine};
+pub use self::open::{
+    TablesOptions, check_format, is_open_elsewhere, open_simulated_tables, open_tables,
+    stored_engine,
+};
 pub use self::suspect::{are_suspect, verify_suspect_tables};
 use crate::StoreError;
 

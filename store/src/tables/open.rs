@@ -10,7 +10,7 @@ use super::marker::{Marker, TablesDir};
 use super::sled::SledTables;
 use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, migration, suspect};
 use crate::encryption::{DataCipher, EncryptedTables};
-use crate::{FsDisk, StoreError};
+use crate::{FsDisk, MemoryDisk, StoreError};
 
 /// Sled blocks readers while it applies a batch, so its batches stay small.
 const SLED_WRITE_BUFFER_BYTES: usize = 1 << 20;
@@ -78,6 +78,18 @@ pub fn open_tables(
     let dir = Arc::new(TablesDir::claim(path.as_ref(), &marker)?);
     migration::migrate(&dir, &marker, options)?;
     open_engine(engine, &dir, options)
+}
+
+/// Opens the default engine on a simulated disk, for tests that count its traffic. There is no
+/// write buffer and no background merging, so each batch becomes a run.
+///
+/// # Errors
+/// Corruption or an I/O error.
+pub fn open_simulated_tables(
+    disk: &MemoryDisk,
+    options: &TablesOptions,
+) -> Result<Arc<dyn Tables>, StoreError> {
+    Ok(Arc::new(LsmTables::open(Arc::new(disk.clone()), options, Box::new(|_| ()))?))
 }
 
 /// Starts one of the durable engines.

@@ -16,8 +16,8 @@ use chat::{
 use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
+use shard::read::history;
 use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, escape_bytes};
-use shard::read::history::{self, MessageRange};
 use shard::read::query::{LocalShard, Query, QueryError, Recency};
 use shard::routing::proposals::{ProposalResult, commit_info, propose};
 use shard::routing::rpc::encoded_len;
@@ -369,16 +369,10 @@ impl Query for ReadReportedMessage {
         let not_found = || Problem::from(Refusal::NoSuchMessage).with_field("canonicalId");
         let visible = history::visible_history(shard, &self.reporter, conversation)?;
         let visible = visible.ok_or_else(not_found)?;
-        visible.check_not_expired(seq)?;
-        if !visible.contains(seq) {
-            return Err(not_found().into());
-        }
-        let message = shard.messages(conversation, MessageRange::single(seq))?.pop();
-        let message = message.ok_or_else(not_found)?;
+        let (message, patch) = visible.message(shard, seq)?.ok_or_else(not_found)?;
         if message.erased.is_some() {
             return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
         }
-        let mut patches = visible.patches(shard, std::slice::from_ref(&message))?;
-        Ok(PatchedMessage { message, patch: patches.remove(&seq).unwrap_or_default() })
+        Ok(PatchedMessage { message, patch: patch.unwrap_or_default() })
     }
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use shard::read::history::scan::PAGE_BYTES_MAX;
 use shard::read::history::{
     self, Consistency, DeliveryStatuses, HistoryQuery, HistoryScope, LIMIT_DEFAULT, LIMIT_MAX,
-    LIMIT_MIN, MessageRange, MessageRef, PagePosition,
+    LIMIT_MIN, MessageRef, PagePosition,
 };
 use shard::read::query::{LocalShard, Query, QueryError};
 
@@ -246,13 +246,8 @@ impl Query for ReadMessage {
         let CanonicalId { conversation: id, seq } = self.id;
         let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
         let readable = history::visible_history(shard, &self.user, id)?.ok_or_else(not_found)?;
-        readable.check_not_expired(seq)?;
-        if !readable.contains(seq) {
-            return Err(not_found().into());
-        }
-        let message = shard.messages(id, MessageRange::single(seq))?.pop().ok_or_else(not_found)?;
+        let (message, patch) = readable.message(shard, seq)?.ok_or_else(not_found)?;
         let conversation = shard.view_of_all_members(id)?.ok_or_else(not_found)?;
-        let patch = readable.patches(shard, std::slice::from_ref(&message))?.remove(&seq);
         let numbers = patch.iter().flat_map(MessagePatch::change_numbers);
         let mut trail = Vec::new();
         for number in numbers {

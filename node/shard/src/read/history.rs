@@ -190,6 +190,29 @@ impl VisibleHistory {
         (self.visible_from..=self.last_seq).contains(&seq)
     }
 
+    /// Reads the message at `seq` with its patch. Returns `None` if the user may not read it or it
+    /// does not exist.
+    ///
+    /// # Errors
+    /// `message_expired`, also if the message expires during the read, or a storage error.
+    pub fn message(
+        &self,
+        replica: &ShardReader,
+        seq: Seq,
+    ) -> Result<Option<(Message, Option<MessagePatch>)>, QueryError> {
+        self.check_not_expired(seq)?;
+        if !self.contains(seq) {
+            return Ok(None);
+        }
+        let mut found = replica.messages(self.id, MessageRange::single(seq))?;
+        let patch = self.patches(replica, &found)?.remove(&seq);
+        // Expiry may have deleted either row since the head was read.
+        if seq <= replica.expired_up_to(self.id)? {
+            return Err(Problem::from_code(ProblemCode::MessageExpired).into());
+        }
+        Ok(found.pop().map(|message| (message, patch)))
+    }
+
     /// Loads the patches of `messages`, which belong to this conversation.
     pub fn patches(
         &self,

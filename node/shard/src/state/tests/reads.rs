@@ -1,7 +1,15 @@
 //! Tests of `ShardReader`.
 
+use proto::{Problem, ProblemCode};
+use runtime::disk::ROW_LAYOUT;
+use store::tables::{TablesOptions, open_simulated_tables};
+use store::{ExecutionMode, MemoryDisk};
+
 use super::*;
 use crate::read::history::Direction::{NewestFirst, OldestFirst};
+use crate::read::history::{Participation, SentMessages, visible_history};
+use crate::read::query::Shards;
+use crate::testing::FakeCluster;
 
 fn shard_with_messages() -> TestShard {
     let mut shard = TestShard::new();
@@ -204,4 +212,64 @@ fn channel_members_are_readable_until_the_channel_is_deleted() {
     shard.run(&[Command::Conversation { id: team(), command }]);
     assert!(!is_member() && page(None, 9).is_empty());
     assert_eq!(reader.channel_member_rows(team(), None, 9).expect("no error").len(), 3);
+}
+
+#[test]
+fn message_that_expires_during_its_read_is_reported_as_expired() {
+    let mut shard = shard_with_messages();
+    let id = direct("alice", "bob");
+    let reader = shard.reader();
+    let visible = visible_history(&reader, &user("bob"), id).expect("read").expect("a member");
+    let cluster_retention = Some(chat::Retention(1));
+    let command = chat::Command::Expire { up_to: Seq(1), cluster_retention };
+    shard.apply(&[entry(9000, &[Command::Conversation { id, command }])]).expect("applied");
+
+    let error = visible.message(&reader, Seq(1)).expect_err("expired");
+    assert_eq!(Problem::from(error).code, ProblemCode::MessageExpired);
+    assert!(visible.message(&reader, Seq(2)).expect("read").is_some());
+    assert!(visible.message(&reader, Seq(10)).expect("read").is_none());
+}
+
+#[tokio::test]
+async fn export_reads_each_stored_byte_about_once() {
+    const BATCHES: usize = 4;
+    const MESSAGES_PER_BATCH: usize = 40;
+    // The larger history does not fit into the cache.
+    let options =
+        TablesOptions { cache_bytes: 512 << 10, layout: ROW_LAYOUT, ..TablesOptions::default() };
+    let alice = user("alice");
+    for conversations in [8, 64] {
+        let disk = MemoryDisk::new(ExecutionMode::Inline);
+        let open = || open_simulated_tables(&disk, &options).expect("intact");
+        let mut peers: Vec<_> = (0..conversations).map(|n| format!("peer{n}")).collect();
+        let mut shard = TestShard::open(open());
+        for batch in 0..BATCHES {
+            let send_to_all = |n| {
+                let id = format!("m{batch}-{n}");
+                let sends = peers.iter().map(|peer| send_direct("alice", peer, 1, &id, None));
+                entry(1000, &sends.collect::<Vec<_>>())
+            };
+            let entries: Vec<_> = (0..MESSAGES_PER_BATCH).map(send_to_all).collect();
+            shard.apply(&entries).expect("applied");
+        }
+        drop(shard);
+
+        // Nothing is cached after a restart.
+        let shards = Shards::for_test(open(), Router::new(FakeCluster::new()));
+        disk.take_traffic();
+        peers.sort_by_key(|peer| direct("alice", peer));
+        let mut exported = 0;
+        for peer in &peers {
+            let id = direct("alice", peer);
+            let participation = Participation::read(&shards, id, &alice).await.expect("read");
+            let mut messages = SentMessages::new(id, &participation.expect("exists"), &alice);
+            while let Some(page) = messages.next_page(&shards).await.expect("read") {
+                exported += page.messages.len();
+            }
+        }
+        assert_eq!(exported, peers.len() * BATCHES * MESSAGES_PER_BATCH);
+        let read = disk.take_traffic().read_bytes;
+        let stored = disk.used();
+        assert!((1..=2 * stored).contains(&read), "read {read} of {stored} stored bytes");
+    }
 }
