@@ -5,7 +5,7 @@ mod archiver;
 mod repair;
 mod superseded;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::RangeInclusive;
 use std::panic::AssertUnwindSafe;
@@ -55,6 +55,8 @@ const SCRUB_POLL_INTERVAL: Duration = Duration::from_secs(600);
 const RESTARTS_MAX: u32 = 3;
 /// The pause in which a split can finish.
 const SPLIT_PAUSE: Duration = Duration::from_secs(2);
+/// How many backup ids are remembered besides those in the directory.
+const RECENT_IDS_MAX: usize = 1024;
 
 /// The dependencies of [`BackupService`].
 pub struct BackupDeps {
@@ -109,12 +111,32 @@ struct RunState {
     retry_at: Option<Instant>,
     /// The start of the newest stored backup, in Unix milliseconds, when the directory was last read.
     newest_at_ms: Option<u64>,
-    /// The Unix seconds that the latest backup ids have taken. A backup that starts in one of them
-    /// is named after the first free second.
-    used_seconds: std::ops::Range<u64>,
+    /// The ids in the directory when it was last read, and recent ones: a failed backup is not
+    /// listed, and a pruned one may still be in the mirror.
+    used_ids: BTreeSet<BackupId>,
 }
 
 impl RunState {
+    /// Names a backup after the first free second from `at_ms` on. A backup can take less than a
+    /// second and a clock can step back, but no backup may replace another.
+    fn allocate_id(&mut self, mut at_ms: u64, node: u64) -> BackupId {
+        loop {
+            let id = format!("{}-n{node}", time::compact(at_ms));
+            let id: BackupId = id.parse().expect("a timestamp and a node id form a valid id");
+            if self.used_ids.insert(id.clone()) {
+                return id;
+            }
+            at_ms += 1000;
+        }
+    }
+
+    fn record_stored_ids(&mut self, listed: &[ListedBackup]) {
+        while self.used_ids.len() > RECENT_IDS_MAX {
+            self.used_ids.pop_first();
+        }
+        self.used_ids.extend(listed.iter().map(|backup| backup.id.clone()));
+    }
+
     /// Records the result of the running backup. `None` means that shutdown cancelled it.
     fn finish(&mut self, result: Option<Result<(), Error>>, entropy: &dyn Entropy) {
         let Self { running, failed, failures, retry_at, .. } = self;
@@ -189,14 +211,7 @@ impl BackupService {
         if state.running.is_some() {
             return Err(Error::Busy);
         }
-        // A small backup takes less than a second, and the next must not replace it.
-        let second = at.0 / 1000;
-        if !state.used_seconds.contains(&second) {
-            state.used_seconds = second..second;
-        }
-        let id = format!("{}-n{}", time::compact(state.used_seconds.end * 1000), deps.config.node);
-        let id: BackupId = id.parse().expect("a timestamp and a node id form a valid backup id");
-        state.used_seconds.end += 1;
+        let id = state.allocate_id(at.0, deps.config.node);
         state.running = Some((id.clone(), at));
         drop(state);
         let this = self.clone();
@@ -459,11 +474,15 @@ impl BackupService {
         group.is_some_and(|group| group.status().is_leader)
     }
 
-    /// Reads the times of the stored backups and updates the gauge for the newest one.
+    /// Reads the times of the stored backups, records their ids and updates the gauge for the
+    /// newest one.
     async fn load_backup_times(&self) -> Result<Vec<BackupTimes>, Error> {
         let config = &self.0.deps.config;
         let dir = config.backup.dir(&config.data);
-        let times = blocking(move || read_backup_times(&dir)).await;
+        let times = blocking(move || repository::list(&dir)).await.map(|listed| {
+            self.0.state.lock().record_stored_ids(&listed);
+            backup_times(&listed)
+        });
         if let Err(error) = &times {
             tracing::error!(%error, "cannot read the backup directory");
         }
@@ -476,10 +495,6 @@ impl BackupService {
 
 /// The start and end of a backup, in milliseconds since the Unix epoch.
 type BackupTimes = (u64, u64);
-
-fn read_backup_times(dir: &Path) -> Result<Vec<BackupTimes>, Error> {
-    Ok(backup_times(&repository::list(dir)?))
-}
 
 /// Returns the times of the backups whose manifests are readable.
 fn backup_times(listed: &[ListedBackup]) -> Vec<BackupTimes> {
@@ -577,6 +592,17 @@ mod tests {
             "one backup after the jump is enough"
         );
         assert_eq!(due_in(&[(1_000, 1_500)], 41_000, interval, long), Duration::from_secs(20));
+    }
+
+    #[test]
+    fn ids_are_not_reused_after_a_restart_or_when_the_clock_steps_back() {
+        let id = RunState::default().allocate_id(1_000, 1);
+        let mut restarted = RunState::default();
+        restarted.record_stored_ids(&[ListedBackup { id, manifest: Err(Error::Busy) }]);
+        for (at_ms, second) in [(1_500, 2), (9_000, 9), (1_000, 3)] {
+            let expected = format!("19700101T00000{second}Z-n1");
+            assert_eq!(restarted.allocate_id(at_ms, 1).as_str(), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]
