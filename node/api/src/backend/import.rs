@@ -40,8 +40,9 @@ use crate::proposals::require_accepted;
 const BATCH_LINES_MAX: usize = 1000;
 /// A batch ends with the line that takes it to this size, which also bounds its log entries.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Most proposals in flight.
-const CONCURRENCY: usize = 64;
+/// Most proposals in flight. Interleaved history has one for almost every line, and only many at
+/// once fill the log entries.
+const CONCURRENCY: usize = 512;
 /// Why a group gets no history, as the reason for the field `groupId`.
 const TAKEN_BY_USER: &str = "belongs to a group that a user created; choose another id";
 
