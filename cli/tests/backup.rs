@@ -117,6 +117,7 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
     assert!(
         stderr(&detected).contains(chunk.file_name().expect("a name").to_str().expect("plain"))
     );
+    assert!(stderr(&detected).contains("`synod backup now`"), "{}", stderr(&detected));
     std::fs::write(&chunk, original).expect("writable");
 
     let mut node = TestNode::prepare(&home, 9);

@@ -24,9 +24,9 @@ pub enum StoreError {
     },
     /// Data that was acknowledged as durable is corrupt or missing.
     #[error(
-        "`{file}` is damaged at byte {offset}: {detail}. Do not edit or delete the file: keep \
-         a copy of the data directory, wipe it and let the node join again under a fresh id, \
-         so that it fetches its data from its peers"
+        "`{file}` is damaged at byte {offset}: {detail}. Do not edit or delete the file. A node \
+         with peers repairs its tables or journal when it starts, once. If the damage remains, \
+         use `synod node replace`, or restore a backup if there are no peers"
     )]
     Corrupt {
         /// The corrupt file.

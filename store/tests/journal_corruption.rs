@@ -51,7 +51,7 @@ fn expect_corrupt(disk: &MemoryDisk) -> (String, u64) {
     match open(disk.clone()).err() {
         Some(error @ StoreError::Corrupt { .. }) => {
             assert!(error.is_fatal());
-            assert!(error.to_string().contains("join again"), "the error says what to do: {error}");
+            assert!(error.to_string().contains("node replace"), "it says what to do: {error}");
             let StoreError::Corrupt { file, offset, .. } = error else { unreachable!() };
             (file, offset)
         }

@@ -30,6 +30,7 @@ pub enum Exit {
     /// The cluster serves requests, but with reduced fault tolerance.
     Degraded = 11,
     /// A message was lost, duplicated, reordered or not delivered, or the run was inconclusive.
+    /// Also, a backup or an inspected data directory is damaged.
     VerificationFailed = 12,
 }
 

@@ -41,6 +41,7 @@ fn store_failure(error: StoreError) -> Failure {
                 format!("{path} is in use by a running node; stop the node, or inspect a copy");
             Failure::new(Exit::Rejected, message)
         }
+        error @ StoreError::Corrupt { .. } => Failure::new(Exit::VerificationFailed, error),
         error => Failure::new(exit_for_store_error(&error), error),
     }
 }
@@ -57,13 +58,24 @@ fn count_rows(args: &InspectArgs) -> Result<Option<rows::RowCounts>, Failure> {
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let copy = ScratchCopy::create(&dir, &scratch)?;
     let engine = tables::stored_engine(&dir).map_err(store_failure)?;
-    let tables = node::open_stopped_tables(&args.data, args.key_file.as_deref(), &copy.0).map_err(
-        |error| {
+    let copy_failure = |mut error: StoreError| {
+        if let StoreError::Corrupt { file, .. } = &mut error
+            && let Ok(relative) = Path::new(file.as_str()).strip_prefix(&copy.0)
+        {
+            let original = dir.join(relative);
+            *file = original.display().to_string();
+        }
+        store_failure(error)
+    };
+    let tables = match node::open_stopped_tables(&args.data, args.key_file.as_deref(), &copy.0) {
+        Ok(tables) => tables,
+        Err(error @ StoreError::Corrupt { .. }) => return Err(copy_failure(error)),
+        Err(error) => {
             let advice = "name the node key with --key-file, or skip the tables with --no-tables";
-            Failure::new(exit_for_store_error(&error), format!("{error}; {advice}"))
-        },
-    )?;
-    Ok(Some(rows::count(engine.name(), &*tables).map_err(store_failure)?))
+            return Err(Failure::new(exit_for_store_error(&error), format!("{error}; {advice}")));
+        }
+    };
+    Ok(Some(rows::count(engine.name(), &*tables).map_err(copy_failure)?))
 }
 
 /// A temporary copy of a directory, removed on drop.

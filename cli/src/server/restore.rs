@@ -41,7 +41,7 @@ pub(crate) async fn fetch(args: BackupFetchArgs) -> CommandResult {
 pub(crate) fn verify(args: &BackupVerifyArgs) -> CommandResult {
     let source = backup_source(&args.dir, &args.selector)?;
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let verified = backup::verify(&source, &scratch).map_err(backup_failure)?;
+    let verified = backup::verify(&source, &scratch).map_err(verify_failure)?;
     let contents = &verified.report;
     let manifest = &verified.manifest;
     let is_valid = contents.problems.is_empty();
@@ -61,12 +61,26 @@ pub(crate) fn verify(args: &BackupVerifyArgs) -> CommandResult {
         for problem in &contents.problems {
             outln!("  {problem}");
         }
-        outln!(
-            "{}",
-            if is_valid { "verified" } else { "VERIFICATION FAILED: restore an older backup" }
-        );
+        if is_valid {
+            outln!("verified");
+        } else {
+            outln!(
+                "VERIFICATION FAILED: restore an older backup or, if the cluster still exists, \
+                 make a new one in an empty directory"
+            );
+        }
     }
     Ok(if is_valid { Exit::Ok } else { Exit::VerificationFailed })
+}
+
+/// Adds the advice for a running cluster, whose next backup would reuse a damaged chunk.
+fn verify_failure(error: Error) -> Failure {
+    let mut failure = backup_failure(error);
+    if failure.exit == Exit::VerificationFailed {
+        failure.message += ". If the cluster still exists, delete the named file instead (if none \
+            is named, use an empty backup directory) and run `synod backup now`";
+    }
+    failure
 }
 
 /// `synod restore`.

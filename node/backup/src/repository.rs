@@ -339,7 +339,11 @@ impl BackupRepository {
             return Err(Error::WrongKey { backup, wanted: manifest.key, found });
         }
         let mac_path = dir.join(MAC_FILE);
-        let text = fs::read_to_string(&mac_path).map_err(Error::io(&mac_path))?;
+        let stored_mac = match fs::read(&mac_path) {
+            Err(error) if is_absent(&error) => return Err(Error::damaged(&mac_path, error)),
+            result => result.map_err(Error::io(&mac_path))?,
+        };
+        let text = String::from_utf8_lossy(&stored_mac);
         let mac = text.trim().parse::<ChunkName>().map_err(|e| Error::damaged(&mac_path, e))?;
         if !self.key.verify_mac(&bytes, &mac.0) {
             return Err(Error::damaged(&path, "its MAC does not match"));

@@ -144,6 +144,19 @@ fn corrupt_chunk_is_detected_and_rewritten() {
 }
 
 #[test]
+fn garbled_or_missing_mac_is_damage() {
+    let fixture = Fixture::new();
+    let repo = fixture.repo(1);
+    let chunks = vec![repo.put(&rows(1)).expect("written")];
+    let manifest = backup(&repo, "one", chunks, Vec::new());
+    let path = repo.root().join("one").join(MAC_FILE);
+    fs::write(&path, [0xff_u8]).expect("writable");
+    assert!(matches!(repo.read_manifest(&manifest.id), Err(Error::Damaged { .. })));
+    fs::remove_file(&path).expect("removable");
+    assert!(matches!(repo.read_manifest(&manifest.id), Err(Error::Damaged { .. })));
+}
+
+#[test]
 fn manifest_is_rejected_if_modified_or_under_another_key() {
     let fixture = Fixture::new();
     let repo = fixture.repo(1);
