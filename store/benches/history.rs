@@ -70,6 +70,27 @@ fn main() {
         "{stored} bytes stored a message; peak memory {} MB",
         proc_field("status", "VmHWM:") >> 10
     );
+    measure("expiring a message", messages, || expire_all(&*tables));
+    let stored = tables.garbage_stats().file_bytes / messages;
+    println!("{stored} bytes stored an expired message");
+}
+
+/// Deletes every message, and adds its order and time to the row of its id.
+fn expire_all(tables: &dyn Tables) {
+    let mut rows = tables.view(KeyRange::new(vec![0], vec![0xff])).expect("opened");
+    while let Some((key, value)) = rows.next().expect("readable") {
+        let mut batch = Batch::new();
+        let time = (1_700_000_000_000 + xxh3_64(&key) % (1 << 32)).to_be_bytes();
+        match key[2] {
+            MESSAGE => batch.delete(key),
+            MESSAGE_ID => batch.put(key, [&value[..], &value, &time].concat()),
+            _ => continue,
+        }
+        tables.write(batch).expect("written");
+    }
+    drop(rows);
+    tables.compact().expect("compacted");
+    wait_until_idle();
 }
 
 #[expect(clippy::disallowed_methods, reason = "the engine merges in real time")]
