@@ -39,6 +39,9 @@ const ROW_OVERHEAD_BYTES: usize = 96;
 /// once per second, and a scan takes a millisecond unless the disk is slow.
 const OPTIMISTIC_SCANS_MAX: usize = 3;
 
+/// A scan that passes this many buffered deletes has them drained, because only the engine can skip them.
+const SCANNED_DELETES_MAX: usize = 512;
+
 /// Changes copied out of the buffer for a scan. `None` is a delete.
 type ChangeMap = BTreeMap<Bytes, Option<Bytes>>;
 /// Buffered changes. `None` is a delete.
@@ -161,6 +164,8 @@ impl Arena {
 #[derive(Default)]
 struct DrainSignal {
     drain: bool,
+    /// Drain even a buffer that is not full; see [`SCANNED_DELETES_MAX`].
+    is_for_scans: bool,
     stop: bool,
 }
 
@@ -220,10 +225,12 @@ impl<T: Tables> BufferShared<T> {
                 return;
             }
             signal.drain = false;
+            let is_for_scans = std::mem::take(&mut signal.is_for_scans);
             drop(signal);
             // Writers may have signalled just before the previous drain emptied the buffer.
             let buffer = self.buffer.read();
             if buffer.bytes < self.drain_bytes
+                && !is_for_scans
                 && buffer.sealed.iter().all(|it| it.request.is_none())
             {
                 continue;
@@ -292,6 +299,10 @@ impl<T: Tables> BufferShared<T> {
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError> {
         let deleted = changes.values().filter(|value| value.is_none()).count();
+        if deleted >= SCANNED_DELETES_MAX {
+            self.signal.lock().is_for_scans = true;
+            self.request_drain();
+        }
         // Each delete can hide one of the engine's rows, so fetch that many more.
         let engine_rows_max = rows_max.saturating_add(deleted);
         let rows = self.inner.scan(range.clone(), direction, engine_rows_max)?;

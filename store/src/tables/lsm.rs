@@ -22,6 +22,7 @@ mod block;
 mod checkpoint;
 mod compaction;
 mod filter;
+mod gaps;
 mod ingest;
 mod lookup;
 mod manifest;
@@ -41,6 +42,7 @@ use parking_lot::{FairMutex, FairMutexGuard, RwLock};
 pub use self::checkpoint::{Change, Changes, Checkpoint, CheckpointId, PendingCheckpoint};
 use self::compaction::CleaningScope;
 use self::filter::KeyHash;
+use self::gaps::{GAP_TOMBSTONES_MIN, Gaps};
 use self::lookup::RunLookup;
 use self::manifest::{MANIFEST_FILE, Manifest, Run};
 use self::output::FileSet;
@@ -81,6 +83,7 @@ struct Merger {
 struct Tree {
     storage: Arc<Storage>,
     current: RwLock<Arc<Manifest>>,
+    gaps: Gaps,
     /// Fair, so that a batch waits for one step of each kind of compaction at most.
     writer: FairMutex<Writer>,
     /// The first failure of a write or of a merge. Nothing is changed on disk after it.
@@ -152,6 +155,7 @@ impl Tree {
         Ok(Self {
             storage: Arc::new(storage),
             current: RwLock::new(Arc::clone(&saved)),
+            gaps: Gaps::default(),
             writer: FairMutex::new(Writer { file_set, saved, unsaved_steps: 0, incarnation }),
             failure: OnceLock::new(),
         })
@@ -200,7 +204,63 @@ impl Tree {
         if next.incarnations.len() > INCARNATIONS_MAX {
             next.incarnations.pop_first();
         }
+        self.gaps.advance(next.generation, changes);
         self.commit(&mut writer, Arc::new(next))
+    }
+
+    fn scan(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        rows_max: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        let manifest = self.current();
+        let range = manifest.skip_empty_partitions(&self.storage.layout, range);
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let runs = runs_to_scan(&self.storage, &manifest.runs, &range)?;
+        let mut rows: Vec<Row> = Vec::new();
+        // Since the last row. A skipped gap counts as several, so that neighbouring gaps are joined.
+        let mut tombstones = 0;
+        let record_gap = |tombstones: usize, from: Option<&Row>, to: Option<&[u8]>| {
+            if tombstones >= GAP_TOMBSTONES_MIN {
+                let from = from.map(|(key, _)| &key[..]);
+                let (low, high) =
+                    if direction == Direction::Ascending { (from, to) } else { (to, from) };
+                let start = low.map_or(range.start.clone(), gaps::successor);
+                let end = high.map_or(range.end.clone(), Bytes::copy_from_slice);
+                self.gaps.insert(manifest.generation, KeyRange::new(start, end));
+            }
+        };
+        let mut rest = range.clone();
+        while !rest.is_empty() {
+            let gap = self.gaps.first_in(manifest.generation, &rest, direction);
+            let mut part = rest.clone();
+            match (gap, direction) {
+                (None, _) => rest.start = rest.end.clone(),
+                (Some(gap), Direction::Ascending) => (part.end, rest.start) = (gap.start, gap.end),
+                (Some(gap), Direction::Descending) => (part.start, rest.end) = (gap.end, gap.start),
+            }
+            let spec = ScanSpec { range: part, direction, after: 0, caching: Caching::Cached };
+            let mut scan = MergedScan::new(runs.iter().copied(), &spec);
+            while rows.len() < rows_max
+                && let Some(entry) = scan.next(&self.storage)?
+            {
+                let Some(value) = entry.value else {
+                    tombstones += 1;
+                    continue;
+                };
+                record_gap(std::mem::take(&mut tombstones), rows.last(), Some(entry.key));
+                rows.push((Bytes::copy_from_slice(entry.key), Bytes::copy_from_slice(value)));
+            }
+            if rows.len() >= rows_max {
+                return Ok(rows);
+            }
+            tombstones += GAP_TOMBSTONES_MIN / 4;
+        }
+        record_gap(tombstones, rows.last(), None);
+        Ok(rows)
     }
 
     /// Runs `step`, and returns whether it found work. If not, all earlier steps are durable.
@@ -323,24 +383,7 @@ impl Tables for LsmTables {
         direction: Direction,
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError> {
-        let storage = &self.tree.storage;
-        let manifest = self.tree.current();
-        let range = manifest.skip_empty_partitions(&storage.layout, range);
-        if range.is_empty() {
-            return Ok(Vec::new());
-        }
-        let runs = runs_to_scan(storage, &manifest.runs, &range)?;
-        let spec = ScanSpec { range, direction, after: 0, caching: Caching::Cached };
-        let mut scan = MergedScan::new(runs, &spec);
-        let mut rows = Vec::new();
-        while rows.len() < rows_max
-            && let Some(entry) = scan.next(storage)?
-        {
-            if let Some(value) = entry.value {
-                rows.push((Bytes::copy_from_slice(entry.key), Bytes::copy_from_slice(value)));
-            }
-        }
-        Ok(rows)
+        self.tree.scan(range, direction, rows_max)
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {

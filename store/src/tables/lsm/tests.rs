@@ -197,6 +197,49 @@ proptest! {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// Long runs of puts and deletes, so that scans record gaps and later batches cut them.
+    #[test]
+    fn scans_across_ranges_of_tombstones_match_a_model(
+        steps in prop::collection::vec((0..900_u16, prop_oneof![1..4_u16, 130..600_u16], any::<bool>()), 1..14),
+    ) {
+        let options = TablesOptions { file_bytes: 1 << 16, ..options() };
+        let tables = try_open(&new_disk(), &options)?;
+        let key = |number: u16| Bytes::from([[0, 0], number.to_be_bytes()].concat());
+        let mut rows = Rows::new();
+        for (first, count, is_put) in [(0, 1000, true)].into_iter().chain(steps) {
+            let mut batch = Batch::new();
+            for key in (first..first + count).map(key) {
+                if is_put { batch.put(key, "row") } else { batch.delete(key) }
+            }
+            batch.changes.iter().for_each(|change| apply(&mut rows, change.clone()));
+            tables.write(batch)?;
+            for range in [KeyRange::new(key(first / 2), key(first + count / 2 + 1)), KeyRange::all()] {
+                assert_reads(&tables, &rows, &range);
+            }
+        }
+    }
+}
+
+#[test]
+fn scan_records_a_long_range_of_tombstones() {
+    let tables =
+        try_open(&new_disk(), &TablesOptions { file_bytes: 1 << 16, ..options() }).expect("opens");
+    let keys = || (0..=200_u8).map(|number| vec![0, 0, number]);
+    let (mut puts, mut deletes) = (Batch::new(), Batch::new());
+    keys().for_each(|key| puts.put(key, "row"));
+    keys().take(200).skip(1).for_each(|key| deletes.delete(key));
+    for batch in [puts, deletes] {
+        tables.write(batch).expect("writable");
+    }
+    assert_eq!(tables.scan(KeyRange::all(), Direction::Ascending, 2).expect("readable").len(), 2);
+    let generation = tables.tree.current().generation;
+    let gap = tables.tree.gaps.first_in(generation, &KeyRange::all(), Direction::Ascending);
+    assert_eq!(gap, Some(KeyRange::new(vec![0, 0, 0, 0], vec![0, 0, 200])));
+}
+
 /// Writes ten rows and deletes one. Later batches replace some of them.
 fn numbered_batch(number: u8) -> Batch {
     let key = |row: u8| vec![row % 3, row / 3 % 3, row / 9];
