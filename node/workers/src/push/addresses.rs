@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{
-    DeviceId, Outcome, PushAddress, PushClaim, PushCommand, PushId, PushTarget, Timestamp,
-    UserCommand, UserId,
+    DeviceId, Outcome, PushAddress, PushClaim, PushCommand, PushId, PushRegistration, PushTarget,
+    Timestamp, UserCommand, UserId,
 };
 use cluster_config::FeatureLevel;
 use percent_encoding::percent_decode_str;
@@ -150,10 +150,25 @@ impl PushAddresses {
     /// Removes the registrations of `address` by the user of `former`, unless they claimed it again.
     async fn evict(&self, address: PushAddress, former: &PushClaim) -> Result<(), Problem> {
         self.read_barrier(former.user.slot()).await?;
-        for push in self.registrations_of(&former.user, address).await? {
+        let user = &former.user;
+        let newer_claim = async || {
             let holder = self.current_claim(address).await?;
-            if !holder.is_some_and(|holder| holder.user == former.user && holder != *former) {
-                self.remove_registration(&former.user, push).await?;
+            Ok::<_, Problem>(holder.filter(|holder| holder.user == *user && holder != former))
+        };
+        for (push, PushRegistration { device, target, .. }) in
+            self.registrations_of(user, address).await?
+        {
+            if newer_claim().await?.is_some() {
+                continue;
+            }
+            self.remove_registration(user, push).await?;
+            // Their request may have found the registration in place between the check and the removal.
+            if newer_claim().await?.is_some_and(|claim| claim.push == push) {
+                let add = UserCommand::Push { push, command: PushCommand::Add { device, target } };
+                propose_to_user(self.shards.router(), user, &add).await?;
+                if newer_claim().await?.is_none() {
+                    self.remove_registration(user, push).await?;
+                }
             }
         }
         Ok(())
@@ -163,10 +178,10 @@ impl PushAddresses {
         &self,
         user: &UserId,
         address: PushAddress,
-    ) -> Result<Vec<PushId>, Problem> {
+    ) -> Result<BTreeMap<PushId, PushRegistration>, Problem> {
         let mut registrations = self.shards.push_registrations(user).await?;
         registrations.retain(|_, it| device_address(&it.target) == Some(address));
-        Ok(registrations.into_keys().collect())
+        Ok(registrations)
     }
 
     async fn read_barrier(&self, slot: u16) -> Result<(), Problem> {
