@@ -352,6 +352,15 @@ impl Conversation {
         self.progress.user_progress(user)
     }
 
+    /// Returns the sum of all positions in the conversation. Two states of one conversation with the same
+    /// devices have the same sum only if nobody has written, received or read anything in between.
+    pub fn position_sum(&self) -> u64 {
+        let head = [self.head.last_seq.0, self.head.last_change.0, self.head.expired.0];
+        let cursors =
+            self.cursors.values().flat_map(|it| [it.delivered.0, it.read.0, it.changes.0]);
+        cursors.chain(head).fold(0, u64::wrapping_add)
+    }
+
     /// Returns an owned summary of how far all members have received and read.
     pub fn watermarks(&self) -> ReceiptWatermarks {
         self.progress.watermarks(&self.head)

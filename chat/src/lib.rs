@@ -61,6 +61,7 @@ mod report;
 mod size;
 mod slot;
 mod target;
+mod unread;
 mod unreadable;
 mod user;
 mod webhook;
@@ -106,11 +107,13 @@ pub use push::{
 pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, ReportContext, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use target::{MessageHeader, PatchSummary, TargetPart};
+pub use unread::{UNREAD_BLOCK_SEQS, Unread, UnreadBlock, UnreadItem, UserHash};
 pub use unreadable::{UnreadableRanges, UnreadableRangesError};
 pub use user::{
     AccountOrigin, AccountState, AccountUpdate, AddressDigest, BlockListEntry, Cleanup,
-    ConversationListEntry, Device, IssuerName, ListFlag, PushWriteSet, User, UserApplyResult,
-    UserCommand, UserEvent, UserWriteSet, apply_user, avatar_digest,
+    ConversationListEntry, Device, EntryFlags, EntrySummary, IssuerName, ListFlag, ListHead,
+    ListIndex, ListStart, ListVersion, PushWriteSet, SummaryUpdate, UnreadTotal, UnsolicitedCount,
+    User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, apply_user, avatar_digest,
 };
 pub use webhook::{
     WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,

@@ -123,12 +123,23 @@ pub const CLIENT_TIMESTAMP_BYTES_MAX: usize = 128;
 /// Maximum length of a stored password hash. An encoded Argon2 hash takes about 100 bytes.
 pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 
-/// Maximum number of conversations per user. The whole list is read when a device connects.
-pub const CONVERSATIONS_MAX: usize = 10_000;
+/// The highest unread count of one conversation.
+pub const UNREAD_MAX: u64 = 1000;
 
-/// Maximum length of a user's conversation list. [`CONVERSATIONS_MAX`] is checked before a
-/// conversation commits an addition, so the list needs room for those that passed concurrently.
-pub const LIST_ENTRIES_MAX: usize = CONVERSATIONS_MAX + 1_000;
+/// Maximum number of conversations in which a sign-in names the device's start. Version 0.1 named all,
+/// and this was the longest list.
+pub const START_SEQS_MAX: usize = 11_000;
+
+/// The period of the next two limits: one day, in milliseconds.
+pub const UNSOLICITED_PERIOD_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Maximum number of groups that other users add a user to in one period. One account can create any
+/// number of groups, and nobody joins as many.
+pub const UNSOLICITED_GROUPS_MAX: u64 = 2_500;
+
+/// Maximum number of direct conversations that other users start with a user in one period. Each takes
+/// an account of its own, and a support desk meets many.
+pub const UNSOLICITED_DIRECT_MAX: u64 = 50_000;
 
 /// Maximum number of users that one user blocks. The whole list is returned in one response.
 pub const BLOCKS_MAX: usize = 1000;

@@ -5,10 +5,10 @@
 
 use crate::limits::{
     ATTACHMENTS_MAX, AVATAR_BYTES_MAX, CHANNEL_BATCH_MAX, CLIENT_TIMESTAMP_BYTES_MAX,
-    HANDSHAKE_BYTES_MAX, HOLDERS_MAX, KEY_PACKAGE_BYTES_MAX, LIST_ENTRIES_MAX,
-    MEDIA_TYPE_BYTES_MAX, MEMBERS_MAX, MENTIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX,
-    PUSH_TOKEN_BYTES_MAX, REACTION_BYTES_MAX, REASON_BYTES_MAX, REPORT_REASON_BYTES_MAX,
-    TEXT_BYTES_MAX, URI_BYTES_MAX,
+    HANDSHAKE_BYTES_MAX, HOLDERS_MAX, KEY_PACKAGE_BYTES_MAX, MEDIA_TYPE_BYTES_MAX, MEMBERS_MAX,
+    MENTIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, PUSH_TOKEN_BYTES_MAX,
+    REACTION_BYTES_MAX, REASON_BYTES_MAX, REPORT_REASON_BYTES_MAX, START_SEQS_MAX, TEXT_BYTES_MAX,
+    URI_BYTES_MAX,
 };
 use crate::{
     AssetCommand, Body, CleanupCommand, Command, MessageOp, PushCommand, PushTarget, Refusal,
@@ -90,7 +90,7 @@ impl UserCommand {
             | Self::OpenSession { name, start_seqs, .. }
             | Self::AdmitDevice { name, start_seqs, .. } => {
                 check_bytes(name.len(), NAME_BYTES_MAX)?;
-                check(start_seqs.len(), LIST_ENTRIES_MAX)
+                check(start_seqs.len(), START_SEQS_MAX)
                     .map_err(|limit| Refusal::TooManyConversations { limit })
             }
             Self::SetIssuerName(claim) => check_bytes(claim.name.len(), NAME_BYTES_MAX),
@@ -105,6 +105,8 @@ impl UserCommand {
             | Self::RefreshSession { .. }
             | Self::EndSession { .. }
             | Self::AddToList { .. }
+            | Self::UpdateSummary { .. }
+            | Self::DiscardSummary { .. }
             | Self::RemoveFromList { .. }
             | Self::SetMuted { .. }
             | Self::SetListFlag { .. }

@@ -37,6 +37,9 @@ impl UserId {
 pub struct ConversationId(#[serde(with = "serde_bytes")] [u8; 16]);
 
 impl ConversationId {
+    /// The id that sorts first, as a bound of ranges.
+    pub const MIN: Self = Self([0; 16]);
+
     /// Returns the id of the direct conversation of two users, in either order. Both may be the
     /// same user.
     pub fn direct(one: &UserId, other: &UserId) -> Self {

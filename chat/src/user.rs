@@ -2,8 +2,9 @@
 //! its push registrations. Credentials never arrive in plaintext: a password arrives as its slow
 //! hash and a refresh token as its digest.
 
+mod block_list;
 mod cleanup;
-mod lists;
+mod conversation_list;
 mod profile;
 mod push;
 mod session;
@@ -16,19 +17,22 @@ use crate::chain::Digest;
 use crate::custom::CustomData;
 use crate::event::ListTarget;
 use crate::id::{DeviceId, UserId};
-use crate::limits::LIST_ENTRIES_MAX;
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::push::{PushCommand, PushId, PushRegistration};
 use crate::slot::ConversationId;
 
+pub use block_list::BlockListEntry;
 pub use cleanup::Cleanup;
-pub use lists::BlockListEntry;
+pub use conversation_list::{
+    ConversationListEntry, EntryFlags, EntrySummary, ListFlag, ListHead, ListIndex, ListStart,
+    ListVersion, SummaryUpdate, UnreadTotal, UnsolicitedCount,
+};
 pub use profile::{AccountUpdate, IssuerName, avatar_digest};
 pub use push::PushWriteSet;
 use session::{
-    admit_device, end_all_sessions, end_session, open_session, record_address, refresh_session,
-    set_key_package,
+    NO_REFRESH_TOKEN, admit_device, end_all_sessions, end_session, open_session, record_address,
+    refresh_session, set_key_package,
 };
 
 /// How an account was created. It never changes, and a credential of another origin does not open
@@ -117,7 +121,9 @@ pub struct User {
     pub device_last_seen: BTreeMap<DeviceId, Timestamp>,
     /// The devices with an open session.
     pub devices: BTreeMap<DeviceId, Device>,
-    /// The user's conversation list.
+    /// The version and the totals of the user's conversation list.
+    pub list: ListHead,
+    /// The entries of that list that were [prefetched](UserCommand::list_entries_to_prefetch).
     pub conversations: BTreeMap<ConversationId, ConversationListEntry>,
     /// The users whom this user has blocked, and some whom they have unblocked.
     pub blocks: BTreeMap<UserId, BlockListEntry>,
@@ -136,10 +142,15 @@ pub struct Device {
     pub created_at: Timestamp,
     /// The digest of the currently valid refresh token.
     pub refresh_digest: Digest,
-    /// The last seq of each conversation when the session was opened. Delivery starts after it, and
-    /// the device pages back for older messages. If the conversation could not be read then, the
+    /// The last seq of each active conversation when the session was opened. Delivery starts after it,
+    /// and the device pages back for older messages. If the conversation could not be read then, the
     /// value is [`Self::START_AT_SIGN_IN`] or [`Self::START_AT_UNDELIVERED`].
     pub start_seqs: BTreeMap<ConversationId, Seq>,
+    /// Where it starts in the others; see [`Self::start_seq`]. `None` for a session of version 0.1,
+    /// whose `start_seqs` has every conversation.
+    pub list_start: Option<ListStart>,
+    /// The version that the sign-in gave the list; 0 without `list_start`.
+    pub list_version: ListVersion,
     /// The MLS key package with which other members add the device to an encrypted conversation;
     /// empty if it has none.
     #[serde(with = "serde_bytes")]
@@ -165,12 +176,15 @@ impl Device {
         created_at: Timestamp,
         refresh_digest: Digest,
         start_seqs: &BTreeMap<ConversationId, Seq>,
+        list_start: Option<&ListStart>,
     ) -> Self {
         Self {
             name: name.to_owned(),
             created_at,
             refresh_digest,
             start_seqs: start_seqs.clone(),
+            list_start: list_start.cloned(),
+            list_version: ListVersion(0),
             key_package: Vec::new(),
             tokens_revoked_at: Timestamp(0),
         }
@@ -182,40 +196,7 @@ impl Device {
     }
 }
 
-/// An entry in a user's conversation list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConversationListEntry {
-    /// The peer or group that the conversation is with.
-    pub to: ListTarget,
-    /// When the entry was added.
-    pub at: Timestamp,
-    /// The change that added the user to the conversation; 0 if there was none or it is unknown.
-    pub joined: ChangeNumber,
-    /// Whether the conversation's messages cause no push notifications.
-    pub muted: bool,
-    /// Whether the user keeps it at the top of their list.
-    pub pinned: bool,
-    /// Whether the user has put it out of sight.
-    pub archived: bool,
-}
-
-impl ConversationListEntry {
-    /// Returns an entry without flags.
-    pub fn new(to: ListTarget, at: Timestamp, joined: ChangeNumber) -> Self {
-        Self { to, at, joined, muted: false, pinned: false, archived: false }
-    }
-}
-
-/// A flag of a [`ConversationListEntry`] that only clients interpret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListFlag {
-    /// [`ConversationListEntry::pinned`].
-    Pinned,
-    /// [`ConversationListEntry::archived`].
-    Archived,
-}
-
-/// A command to a member history.
+/// A command to a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
     /// Creates the account.
@@ -244,8 +225,10 @@ pub enum UserCommand {
         name: String,
         /// The digest of its refresh token.
         refresh_digest: Digest,
-        /// The seq after which delivery starts in each existing conversation.
+        /// See [`Device::start_seqs`].
         start_seqs: BTreeMap<ConversationId, Seq>,
+        /// See [`Device::list_start`].
+        list_start: Option<ListStart>,
     },
     /// Ends all sessions and revokes all tokens that an issuer has made so far.
     SignOut {
@@ -272,8 +255,10 @@ pub enum UserCommand {
         name: String,
         /// The digest of its refresh token.
         refresh_digest: Digest,
-        /// The seq after which delivery starts in each existing conversation.
+        /// See [`Device::start_seqs`].
         start_seqs: BTreeMap<ConversationId, Seq>,
+        /// See [`Device::list_start`].
+        list_start: Option<ListStart>,
     },
     /// Rotates a refresh token.
     RefreshSession {
@@ -298,6 +283,21 @@ pub enum UserCommand {
         /// The change that added the user to the conversation; 0 if there was none or it is
         /// unknown.
         joined: ChangeNumber,
+        /// Whether to count it in [`ListHead::unsolicited`], even if the list has it already.
+        is_unsolicited: bool,
+    },
+    /// Stores the summary of a conversation that is about to become dormant.
+    UpdateSummary {
+        /// The conversation.
+        conversation: ConversationId,
+        /// Its state, as it concerns this user.
+        update: SummaryUpdate,
+    },
+    /// Forgets an entry's summary, and when the user joined. That is for a deleted user, and for a
+    /// conversation and a list of which one has gone back in time.
+    DiscardSummary {
+        /// The conversation.
+        conversation: ConversationId,
     },
     /// Removes a conversation from the list. Sent from the outbox of the conversation's shard.
     RemoveFromList {
@@ -391,8 +391,10 @@ pub enum UserCommand {
         name: String,
         /// When the token was issued.
         issued_at: Timestamp,
-        /// The seq after which delivery starts in each existing conversation.
+        /// See [`Device::start_seqs`].
         start_seqs: BTreeMap<ConversationId, Seq>,
+        /// See [`Device::list_start`].
+        list_start: Option<ListStart>,
     },
     /// Publishes the key package with which a device can be added to encrypted conversations.
     SetKeyPackage {
@@ -440,8 +442,8 @@ pub struct UserApplyResult {
     pub writes: UserWriteSet,
 }
 
-/// The rows of a user that a command changed. The row of a device or list entry that no longer
-/// exists must be deleted.
+/// The rows of a user that a command changed. The row of a device that no longer exists must be
+/// deleted. The caller compares [`User::list`] and the prefetched entries with what it had read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserWriteSet {
     /// Whether the account row changed.
@@ -452,7 +454,7 @@ pub struct UserWriteSet {
     pub avatar: bool,
     /// The devices whose rows changed.
     pub devices: BTreeSet<DeviceId>,
-    /// The conversation whose list entry changed.
+    /// The conversation whose list entry changed in more than its push mark.
     pub list_entry: Option<ConversationId>,
     /// Whether [`User::cleanup`] changed, which is stored in the account row.
     pub cleanup: bool,
@@ -519,6 +521,13 @@ pub enum UserEvent {
         /// The removed conversation.
         conversation: ConversationId,
     },
+    /// A conversation was pinned, archived or muted, or that was undone.
+    FlagsChanged(EntryFlags),
+    /// The list has learnt that some device has not confirmed everything in a conversation.
+    BacklogListed {
+        /// The conversation.
+        conversation: ConversationId,
+    },
     /// A push registration was added.
     PushAdded {
         /// The registration's id.
@@ -535,6 +544,24 @@ impl UserCommand {
     /// Returns whether the command creates the account if there is none.
     pub fn creates_account(&self) -> bool {
         matches!(self, Self::Create { .. } | Self::Provision { .. } | Self::CreateSuspended)
+    }
+
+    /// Returns the conversations whose entries must be in [`User::conversations`], if they exist.
+    pub fn list_entries_to_prefetch(&self) -> BTreeSet<ConversationId> {
+        match self {
+            Self::AddToList { conversation, .. }
+            | Self::UpdateSummary { conversation, .. }
+            | Self::DiscardSummary { conversation }
+            | Self::RemoveFromList { conversation, .. }
+            | Self::SetMuted { conversation, .. }
+            | Self::SetListFlag { conversation, .. }
+            | Self::RecordParticipation { conversation }
+            | Self::Rewind { conversation, .. } => [*conversation].into(),
+            Self::Push { command: PushCommand::Notify { items, .. }, .. } => {
+                items.iter().map(|(conversation, _)| *conversation).collect()
+            }
+            _ => BTreeSet::new(),
+        }
     }
 }
 
@@ -612,6 +639,7 @@ fn create(
         signed_out_at: Timestamp(0),
         device_last_seen: BTreeMap::new(),
         devices: BTreeMap::new(),
+        list: ListHead::default(),
         conversations: BTreeMap::new(),
         blocks: BTreeMap::new(),
         pushes: BTreeMap::new(),
@@ -636,8 +664,9 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::Provision { application_issuer, update } => {
             profile::provision(user, at, application_issuer.as_deref(), update)
         }
-        UserCommand::MintSession { device, name, refresh_digest, start_seqs } => {
-            open_session(user, at, *device, Device::new(name, at, *refresh_digest, start_seqs))
+        UserCommand::MintSession { device, name, refresh_digest, start_seqs, list_start } => {
+            let new = Device::new(name, at, *refresh_digest, start_seqs, list_start.as_ref());
+            open_session(user, at, *device, new)
         }
         UserCommand::SignOut { password_hash } => sign_out(user, at, password_hash.as_deref()),
         UserCommand::Suspend { suspended } => suspend(user, at, *suspended),
@@ -649,12 +678,13 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             name,
             refresh_digest,
             start_seqs,
+            list_start,
         } => {
             // Verifying a password takes long enough for a password change to commit meanwhile.
             if *password_hash != user.password_hash {
                 return refused(Refusal::NotAllowed);
             }
-            let new = Device::new(name, at, *refresh_digest, start_seqs);
+            let new = Device::new(name, at, *refresh_digest, start_seqs, list_start.as_ref());
             let mut applied = open_session(user, at, *device, new);
             if matches!(applied.outcome, Outcome::Accepted(_)) {
                 applied.writes.account |= record_address(user, *address);
@@ -665,24 +695,30 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             refresh_session(user, at, *device, old, new)
         }
         UserCommand::EndSession { device } => end_session(user, at, *device),
-        UserCommand::AddToList { conversation, to, joined } => {
-            add_to_list(user, at, *conversation, to, *joined)
+        UserCommand::AddToList { conversation, to, joined, is_unsolicited } => {
+            conversation_list::add(user, at, *conversation, to, *joined, *is_unsolicited)
+        }
+        UserCommand::DiscardSummary { conversation } => {
+            conversation_list::discard_summary(user, at, *conversation)
+        }
+        UserCommand::UpdateSummary { conversation, update } => {
+            conversation_list::update_summary(user, at, *conversation, update)
         }
         UserCommand::RemoveFromList { conversation, left } => {
-            remove_from_list(user, at, *conversation, *left)
+            conversation_list::remove(user, at, *conversation, *left)
         }
         UserCommand::SetMuted { conversation, muted, last_seq } => {
-            lists::set_muted(user, at, *conversation, *muted, *last_seq)
+            conversation_list::set_muted(user, at, *conversation, *muted, *last_seq)
         }
         UserCommand::SetListFlag { conversation, flag, on } => {
-            lists::set_flag(user, at, *conversation, *flag, *on)
+            conversation_list::set_flag(user, at, *conversation, *flag, *on)
         }
         // The shard writes the row, which is not part of this state.
         UserCommand::RecordParticipation { .. } => no_op(at),
         UserCommand::Rewind { conversation, last_seq } => {
-            lists::rewind(user, at, *conversation, *last_seq)
+            conversation_list::rewind(user, at, *conversation, *last_seq)
         }
-        UserCommand::ListBlock { other, entry } => lists::list_block(user, at, other, *entry),
+        UserCommand::ListBlock { other, entry } => block_list::list_block(user, at, other, *entry),
         UserCommand::Configure { hide_read } if *hide_read != user.hide_read => {
             user.hide_read = *hide_read;
             let writes = UserWriteSet { settings: true, ..UserWriteSet::default() };
@@ -705,11 +741,13 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             name,
             issued_at,
             start_seqs,
+            list_start,
         } => {
             if !user.origin.admits_issuer(issuer, *is_application) {
                 return refused(Refusal::NotAllowed);
             }
-            admit_device(user, at, *device, name, *issued_at, start_seqs)
+            let new = Device::new(name, at, NO_REFRESH_TOKEN, start_seqs, list_start.as_ref());
+            admit_device(user, at, *device, *issued_at, new)
         }
         UserCommand::SetKeyPackage { device, key_package } => {
             set_key_package(user, at, *device, key_package)
@@ -794,52 +832,8 @@ fn suspend(user: &mut User, at: Timestamp, suspended: bool) -> UserApplyResult {
     accepted(at, Some(UserEvent::StateChanged { state }), writes)
 }
 
-fn add_to_list(
-    user: &mut User,
-    at: Timestamp,
-    id: ConversationId,
-    to: &ListTarget,
-    joined: ChangeNumber,
-) -> UserApplyResult {
-    if let Some(entry) = user.conversations.get_mut(&id) {
-        if joined <= entry.joined {
-            return no_op(at);
-        }
-        entry.joined = joined;
-        return accepted(at, None, list_entry_changed(id));
-    }
-    if user.conversations.len() >= LIST_ENTRIES_MAX {
-        return refused(Refusal::TooManyConversations { limit: LIST_ENTRIES_MAX as u64 });
-    }
-    user.conversations.insert(id, ConversationListEntry::new(to.clone(), at, joined));
-    let event = UserEvent::AddedToList { conversation: id, to: to.clone() };
-    accepted(at, Some(event), list_entry_changed(id))
-}
-
-/// Removes a list entry, unless the command was delayed and the user has been added to the
-/// conversation again since.
-fn remove_from_list(
-    user: &mut User,
-    at: Timestamp,
-    id: ConversationId,
-    left: ChangeNumber,
-) -> UserApplyResult {
-    let has_left = |entry: &ConversationListEntry| left == ChangeNumber(0) || entry.joined <= left;
-    if !user.conversations.get(&id).is_some_and(has_left) {
-        return no_op(at);
-    }
-    user.conversations.remove(&id);
-    let event = UserEvent::RemovedFromList { conversation: id };
-    let push = push::forget_conversation(user, id);
-    accepted(at, Some(event), UserWriteSet { push, ..list_entry_changed(id) })
-}
-
 fn device_changed(device: DeviceId) -> UserWriteSet {
     UserWriteSet { devices: BTreeSet::from([device]), ..UserWriteSet::default() }
-}
-
-fn list_entry_changed(conversation: ConversationId) -> UserWriteSet {
-    UserWriteSet { list_entry: Some(conversation), ..UserWriteSet::default() }
 }
 
 fn accepted(at: Timestamp, event: Option<UserEvent>, writes: UserWriteSet) -> UserApplyResult {

@@ -38,9 +38,10 @@ const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen_format
 const WRITTEN_AT: u64 = 1_767_225_600;
 /// The time at which an archive is opened. Its access tokens are still valid.
 const OPENED_AT: u64 = WRITTEN_AT + 20 * 60;
-/// Kinds of row that an archive may lack, because they exist only for moments or only after hours.
+/// Kinds of row that an archive may lack, because they exist only for moments or only after a long wait.
 /// `write` makes a pending cleanup, which a slow machine may finish early. `proto/golden` freezes their bytes.
-const UNARCHIVED_ROWS: [&str; 5] = ["installing", "outbox", "pending_cleanup", "scrub", "staging"];
+const UNARCHIVED_ROWS: [&str; 6] =
+    ["device_backlog", "installing", "outbox", "pending_cleanup", "scrub", "staging"];
 
 /// The file `expected.json` of an archive.
 #[derive(Serialize, Deserialize)]

@@ -48,7 +48,7 @@ use transport::FramedConnection;
 use transport::client_listener::MemoryListener;
 use transport::peer::PeerHandler;
 
-use crate::node_handle::NodeHandle;
+use crate::node_handle::{InboxConfig, NodeHandle};
 use crate::peer_server::PeerServer;
 use crate::run::{Error, RunningNode};
 
@@ -79,6 +79,8 @@ pub struct Environment {
     /// How long replicas keep events for the remote event stream, or `None` for the production default. With
     /// a short time, a brief partition causes a gap.
     pub remote_events_retention: Option<Duration>,
+    /// When conversation lists rely on their summaries. Low values make a short run do so.
+    pub inbox: InboxConfig,
     /// The schedule of replica comparisons.
     pub digest_schedule: DigestSchedule,
 }
@@ -135,6 +137,7 @@ impl EmbeddedNode {
             outgoing,
             mailboxes,
             remote_events_retention,
+            inbox,
             digest_schedule: digests,
         } = environment;
         blobs.remove_abandoned()?;
@@ -145,6 +148,7 @@ impl EmbeddedNode {
         if let Some(mailboxes) = mailboxes {
             node.session_registry = SessionRegistry::new(mailboxes);
         }
+        node.inbox = inbox;
         node.local_clock = Arc::clone(&clock);
         node.event_buffer = EventBuffer::new(remote_events_retention);
         node.digests = DigestService::new(raft.clone(), node.id, digests);
@@ -588,13 +592,15 @@ impl ClientGateway {
             api_state.router.read_barrier(user.slot()).await.ok()?;
             let identity = Identity { user: user.clone(), device: DeviceId(device) };
             if api_state.shards.device(&user, identity.device).await.ok()?.is_none() {
+                let starts = api_state.lists.device_starts(&user).await.ok()?;
                 let command = UserCommand::OpenSession {
                     password_hash: String::new(),
                     address: chat::AddressDigest::default(),
                     device: identity.device,
                     name: String::new(),
                     refresh_digest: Digest([0; 32]),
-                    start_seqs: api_state.lists.initial_cursors(&user).await.ok()?,
+                    start_seqs: starts.start_seqs,
+                    list_start: starts.list_start,
                 };
                 let command = proto::encode_user_command(&user, &command);
                 match api_state.router.submit(user.slot(), command).await.ok()? {

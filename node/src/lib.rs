@@ -47,6 +47,7 @@ pub use delivery::fanout::MailboxConfig;
 pub use embedded::{
     ClientGateway, EmbeddedNode, Environment, GroupSummary, HttpEnvironment, NodeView,
 };
+pub use node_handle::InboxConfig;
 pub use run::{Error, run, run_reloadable};
 pub use runtime::blocking::run_blocking_work_inline;
 pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};

@@ -95,6 +95,8 @@ pub(crate) struct NodeHandle {
     pub(crate) no_ops: NoOps,
     /// Conversations whose next expiry may have changed.
     pub(crate) retention_hints: RetentionHints,
+    /// When conversation lists rely on their summaries.
+    pub(crate) inbox: InboxConfig,
     /// The backup service. Set once the node has joined.
     pub(crate) backups: Arc<OnceLock<BackupService>>,
     /// Reloads the config file, if the node was started with one.
@@ -111,6 +113,24 @@ pub(crate) struct NodeHandle {
     pub(crate) remote_reports: RemoteReports,
     /// Whether this node's groups have caught up since it started.
     pub(crate) caught_up: Arc<AtomicBool>,
+}
+
+/// When conversation lists rely on their summaries (decision 0096). Only the simulator changes it.
+#[derive(Clone, Copy, Debug)]
+pub struct InboxConfig {
+    /// The length up to which a list is read whole.
+    pub short_list_max: usize,
+    /// How long a conversation is idle before it becomes dormant, for each of its members.
+    pub idle_time_per_member: std::time::Duration,
+}
+
+impl Default for InboxConfig {
+    fn default() -> Self {
+        Self {
+            short_list_max: shard::read::conversation_lists::SHORT_LIST_MAX,
+            idle_time_per_member: workers::deactivation::IDLE_TIME_PER_MEMBER,
+        }
+    }
 }
 
 impl NodeHandle {
@@ -140,6 +160,7 @@ impl NodeHandle {
             cleanup_hints: CleanupHints::default(),
             no_ops: NoOps::default(),
             retention_hints: RetentionHints::default(),
+            inbox: InboxConfig::default(),
             applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),
             remote_events: RemoteEvents::default(),

@@ -50,6 +50,13 @@ pub enum Command {
         /// Each is a [`chat::Command::Import`].
         messages: Vec<chat::Command>,
     },
+    /// A step between a conversation's active and dormant state (decision 0096).
+    SetActivity {
+        /// The conversation.
+        id: ConversationId,
+        /// The step to take.
+        step: ActivityStep,
+    },
     /// A command for a user.
     User {
         /// The user.
@@ -137,6 +144,17 @@ pub enum Command {
     },
 }
 
+/// What a [`Command::SetActivity`] does. Any change of the conversation acts like [`Self::Activate`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ActivityStep {
+    /// Makes it active, and cancels a deactivation.
+    Activate,
+    /// Starts a *round* of deactivation, numbered by this command's log index.
+    BeginDeactivation,
+    /// Makes it dormant, if this round is still running. Every member's list must have its summary.
+    FinishDeactivation(u64),
+}
+
 impl Command {
     /// Encodes the command for the log.
     pub fn encode(&self) -> Bytes {
@@ -144,6 +162,7 @@ impl Command {
             Command::Conversation { id, command } => encode_conversation_command(*id, command),
             Command::Receipts(receipts) => encode_receipts(receipts),
             Command::Import { id, after, messages } => encode_import(*id, *after, messages),
+            Command::SetActivity { id, step } => encode_set_activity(*id, *step),
             Command::User { user, command } => encode_user_command(user, command),
             Command::Asset { id, command } => encode_asset_command(*id, command),
             Command::Storage { user, asset, command } => {
@@ -183,6 +202,7 @@ impl Command {
             Command::Asset { command, .. } => command.check_size(),
             Command::Report(ReportCommand::Create(report)) => report.check_size(),
             Command::Report(ReportCommand::Delete(_))
+            | Command::SetActivity { .. }
             | Command::Storage { .. }
             | Command::ReportUsage { .. }
             | Command::RaiseGrantEpoch { .. }
@@ -230,7 +250,9 @@ impl Command {
             }
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
             Command::Report(command) => matches!(command, ReportCommand::Create(_)),
-            Command::Receipts(_) | Command::ReportUsage { .. } => false,
+            Command::Receipts(_) | Command::ReportUsage { .. } | Command::SetActivity { .. } => {
+                false
+            }
             Command::KeyBackup { command: KeyBackupCommand::Update { entries, .. }, .. } => {
                 entries.values().any(Option::is_some)
             }
@@ -289,6 +311,29 @@ fn import_from_wire(import: log::Import) -> Result<Command, DecodeError> {
         after: chat::Seq(import.after),
         messages: import.commands.into_iter().map(decode).collect::<Result<_, DecodeError>>()?,
     })
+}
+
+fn encode_set_activity(id: ConversationId, step: ActivityStep) -> Bytes {
+    use log::set_activity::Step;
+    let step = Some(match step {
+        ActivityStep::Activate => Step::Activate(crate::frames::Empty {}),
+        ActivityStep::BeginDeactivation => Step::BeginDeactivation(crate::frames::Empty {}),
+        ActivityStep::FinishDeactivation(round) => Step::FinishDeactivation(round),
+    });
+    let conversation = convert::conversation_bytes(id);
+    let command = log::command::Command::SetActivity(log::SetActivity { conversation, step });
+    log::Command { command: Some(command) }.encode_to_vec().into()
+}
+
+fn set_activity_from_wire(set: &log::SetActivity) -> Result<Command, DecodeError> {
+    use log::set_activity::Step;
+    let step = match set.step.ok_or_else(|| DecodeError::missing("set_activity.step"))? {
+        Step::Activate(_) => ActivityStep::Activate,
+        Step::BeginDeactivation(_) => ActivityStep::BeginDeactivation,
+        Step::FinishDeactivation(round) => ActivityStep::FinishDeactivation(round),
+    };
+    let id = convert::conversation("set_activity.conversation", &set.conversation)?;
+    Ok(Command::SetActivity { id, step })
 }
 
 fn encode_report_command(command: &ReportCommand) -> Bytes {
@@ -351,6 +396,7 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
             .collect::<Result<_, _>>()
             .map(Command::Receipts),
         log::command::Command::Import(import) => import_from_wire(import),
+        log::command::Command::SetActivity(set) => set_activity_from_wire(&set),
         log::command::Command::User(command) => {
             let (user, command) = user::from_wire(command)?;
             Ok(Command::User { user, command })

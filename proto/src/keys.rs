@@ -27,8 +27,9 @@ pub mod storage;
 
 use bytes::Bytes;
 use chat::{
-    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, MessageIdHash,
-    PushAddress, PushId, REPORTS_SLOT, Seq, UserId, WEBHOOK_SLOT,
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, ListIndex, ListVersion,
+    MessageId, MessageIdHash, PushAddress, PushId, REPORTS_SLOT, Seq, Timestamp, UserId,
+    WEBHOOK_SLOT,
 };
 use cluster_config::GroupId;
 
@@ -75,12 +76,17 @@ keys! {
     /// The bytes stored in a channel by a user who has never been its owner or admin.
     ChannelUsage, channel_usage = [0x10 (id: ConversationId) 0x81 (user: &UserId)];
 
+    /// Marks a conversation as active: its members' lists may be out of date.
+    Activity, activity, decode_activity = [0x14 (id: ConversationId)];
+
     // Messages.
 
     /// The hash chain after a conversation's last expired message: 32 bytes.
     ChainCheckpoint, chain_checkpoint = [0x18 (id: ConversationId)];
     /// A message that has not expired.
     Message, message, decode_message = [0x20 (id: ConversationId) (seq: Seq)];
+    /// A block of the unread index, by its number.
+    UnreadBlock, unread_block, decode_unread_block = [0x28 (id: ConversationId) (number: u64)];
     /// The seq of a device's message id. It deduplicates retried sends, without a time window.
     MessageRef, message_ref, decode_message_ref =
         [0x30 (id: ConversationId) (message: MessageIdHash) (device: DeviceId)];
@@ -89,7 +95,8 @@ keys! {
     Attachment, attachment, decode_attachment =
         [0x38 (id: ConversationId) (asset: AssetId) (seq: Seq)];
 
-    // The state of a user, which is loaded and cached as a whole (`user_range`).
+    // The state of a user, which is loaded and cached as a whole, except for the entries of the
+    // conversation list and their indexes (`user_state_ranges`).
 
     /// An account. A group of the same name would have the same slot.
     User, user, decode_user = [0x40 (user: &UserId) 0x00];
@@ -97,6 +104,17 @@ keys! {
     Device, device, decode_device = [0x40 (user: &UserId) 0x01 (device: DeviceId)];
     /// An entry of a user's conversation list.
     ListEntry, list_entry, decode_list_entry = [0x40 (user: &UserId) 0x02 (id: ConversationId)];
+    /// An empty row that puts an entry into one of the list's indexes.
+    ListIndex, list_index, decode_list_index =
+        [0x40 (user: &UserId) 0x03 (index: ListIndex) (at: Timestamp) (id: ConversationId)];
+    /// An empty row for the last change of an entry, or for its removal.
+    ListChange, list_change, decode_list_change =
+        [0x40 (user: &UserId) 0x04 (version: ListVersion) (id: ConversationId)];
+    /// An empty row for a summarised conversation in which a device has not confirmed everything.
+    DeviceBacklog, device_backlog, decode_device_backlog =
+        [0x40 (user: &UserId) 0x05 (device: DeviceId) (id: ConversationId)];
+    /// The version and the totals of a user's conversation list.
+    ListHead, list_head = [0x40 (user: &UserId) 0x0f];
     /// A user's settings.
     Settings, settings, decode_settings = [0x40 (user: &UserId) 0x10];
     /// A push registration.

@@ -10,27 +10,40 @@
 //! | A reaction in the change log | The same without its text |
 //! | The id of a reaction or deletion | The same without its digest and time |
 //! | A patch | A row for each edited field, and one for the rest |
+//! | A head | The same; unless it is a channel's, the conversation is active (decision 0096) |
+//! | A live message | The same, and an item of the unread index |
+//! | A list entry | The same, and its index row |
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chat::{ConversationId, DeviceId, MessageIdHash, Seq};
+use chat::{ConversationHead, ConversationId, DeviceId, Message, MessageIdHash, Seq, UnreadBlock};
 use cluster_config::GroupId;
 
 use crate::keys::{self, EditableField, Key};
-use crate::row::{self, MessageRef, StoredChange};
+use crate::row::{self, Activity, MessageRef, StoredChange};
 use crate::{DecodeError, convert};
 
 /// Converts all rows of a node or of a shard, which it must be given in ascending order of key.
 ///
-/// It remembers one seq for each conversation of the current slot. Rows need not be consistent with
+/// It remembers three seqs for each conversation of the current slot. Rows need not be consistent with
 /// each other: those of a half-installed snapshot or a half-deleted slot are converted too.
 #[derive(Debug, Default)]
 pub struct RowConverter {
     /// The Raft group whose staged snapshot is being converted, if any.
     staged_for: Option<GroupId>,
-    /// The last expired message of the conversations of one slot that have any.
-    expired: BTreeMap<ConversationId, Seq>,
+    /// The conversations of one slot.
+    heads: BTreeMap<ConversationId, HeadSeqs>,
+    /// The block of the unread index that the last message went into, with its key.
+    block: Option<(Bytes, UnreadBlock)>,
+}
+
+/// What the converter remembers of a conversation's head.
+#[derive(Clone, Copy, Debug, Default)]
+struct HeadSeqs {
+    expired: Seq,
+    imported: Seq,
+    last: Seq,
 }
 
 impl RowConverter {
@@ -48,7 +61,7 @@ impl RowConverter {
             return self.convert_row(key, value);
         };
         if self.staged_for.replace(group) != Some(group) {
-            self.expired.clear();
+            self.heads.clear();
         }
         let rows = self.convert_row(key.slice_ref(final_key), value)?;
         Ok(rows.into_iter().map(|(key, value)| (keys::staging(group, &key), value)).collect())
@@ -65,17 +78,28 @@ impl RowConverter {
         }
         Ok(match keys::parse(&key) {
             Ok(Key::Head(id)) => {
-                if self.expired.keys().next().is_some_and(|other| other.slot() != id.slot()) {
-                    self.expired.clear();
+                if self.heads.keys().next().is_some_and(|other| other.slot() != id.slot()) {
+                    self.heads.clear();
                 }
-                let expired = row::decode_head(&value)?.expired;
-                self.expired.extend((expired > Seq(0)).then_some((id, expired)));
-                vec![(key, value)]
+                let head = row::decode_head(&value)?;
+                let ConversationHead { expired, imported, last_seq: last, .. } = head;
+                self.heads.insert(id, HeadSeqs { expired, imported, last });
+                let active = (keys::activity(id), row::encode_activity(Activity::Active));
+                [(key, value)].into_iter().chain((!head.is_channel()).then_some(active)).collect()
+            }
+            Ok(Key::ListEntry(user, id)) => {
+                row::list_entry_rows(&user, id, &row::decode_list_entry(&value)?)
+                    .into_iter()
+                    .collect()
             }
             Ok(Key::Message(id, seq)) if seq < self.expired_up_to(id) => Vec::new(),
             Ok(Key::Message(id, seq)) if seq == self.expired_up_to(id) => {
                 let chain = row::decode_message(id, seq, &value)?.chain;
                 vec![(keys::chain_checkpoint(id), row::encode_chain_checkpoint(&chain))]
+            }
+            Ok(Key::Message(id, seq)) => {
+                let block = self.index_message(&row::decode_message(id, seq, &value)?);
+                [(key, value)].into_iter().chain(block).collect()
             }
             Ok(Key::Change(id, number)) => {
                 let change = row::decode_change(id, number, &value)?.change;
@@ -96,6 +120,22 @@ impl RowConverter {
             }
             _ => vec![(key, value)],
         })
+    }
+
+    /// Adds a message to the unread index. Returns the row of its block if that is now complete.
+    fn index_message(&mut self, message: &Message) -> Option<(Bytes, Bytes)> {
+        let &Message { conversation: id, seq, .. } = message;
+        let head = self.heads.get(&id).filter(|head| head.imported < seq && seq <= head.last)?;
+        let number = UnreadBlock::number_of(seq);
+        let key = keys::unread_block(id, number);
+        let unfinished = self.block.take().filter(|(other, _)| *other == key);
+        let mut block = unfinished.map(|(_, block)| block).unwrap_or_default();
+        block.push(message);
+        if seq < head.last && UnreadBlock::number_of(seq.next()) == number {
+            self.block = Some((key, block));
+            return None;
+        }
+        Some((key, row::encode_unread_block(block)?))
     }
 
     /// `fields` are the rest of the conversation id, the message id, a zero byte and the device.
@@ -124,6 +164,6 @@ impl RowConverter {
     }
 
     fn expired_up_to(&self, id: ConversationId) -> Seq {
-        self.expired.get(&id).copied().unwrap_or_default()
+        self.heads.get(&id).map_or(Seq(0), |head| head.expired)
     }
 }

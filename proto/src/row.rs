@@ -6,6 +6,7 @@
 mod asset;
 mod change;
 mod conversation;
+mod conversation_list;
 pub(crate) mod feed;
 mod group;
 mod group_custom;
@@ -34,6 +35,11 @@ pub use conversation::{
     encode_channel_member, encode_cursor, encode_group_info, encode_head, encode_member,
     encode_member_history, encode_member_progress, encode_retention, encode_sender_state,
 };
+pub use conversation_list::{
+    Activity, decode_activity, decode_list_entry, decode_list_head, decode_unread_block,
+    encode_activity, encode_list_entry, encode_list_head, encode_unread_block, list_entry_rows,
+};
+pub(crate) use conversation_list::{list_start_from_wire, list_start_to_wire};
 pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhooks};
 pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
@@ -69,9 +75,8 @@ pub use scrub::{ScrubProgress, decode_scrub, encode_scrub};
 pub use usage::{decode_usage, decode_usage_report, encode_usage, encode_usage_report};
 pub(crate) use usage::{usage_report_from_wire, usage_report_to_wire};
 pub use user::{
-    Account, Settings, decode_account, decode_device, decode_list_entry, decode_name_claim,
-    decode_settings, encode_account, encode_device, encode_list_entry, encode_name_claim,
-    encode_settings,
+    Account, Settings, decode_account, decode_device, decode_name_claim, decode_settings,
+    encode_account, encode_device, encode_name_claim, encode_settings,
 };
 
 #[cfg(test)]

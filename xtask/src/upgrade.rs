@@ -20,21 +20,16 @@ struct Edit {
 
 /// Turns the working tree into a next release: conversation lists and the stream of remote events
 /// gain a field, and there is one more feature level.
-const NEXT_RELEASE: [Edit; 7] = [
+const NEXT_RELEASE: [Edit; 6] = [
     Edit {
-        file: "chat/src/user.rs",
-        old: "pub struct ConversationListEntry {",
-        new: "pub struct ConversationListEntry {\n/// New.\n#[serde(default)] pub starred: bool,",
+        file: "node/shard/src/read/conversation_lists/window.rs",
+        old: "pub struct ListEntry {",
+        new: "pub struct ListEntry {\n/// New.\n#[serde(default)] pub starred: bool,",
     },
     Edit {
-        file: "chat/src/user.rs",
-        old: "joined, muted: false,",
-        new: "joined, starred: true, muted: false,",
-    },
-    Edit {
-        file: "proto/src/row/user.rs",
-        old: "Ok(ConversationListEntry {",
-        new: "Ok(ConversationListEntry { starred: true,",
+        file: "node/shard/src/read/conversation_lists/window.rs",
+        old: "to: entry.to,",
+        new: "to: entry.to, starred: true,",
     },
     Edit {
         file: "node/delivery/src/remote_events/protocol.rs",

@@ -1,14 +1,13 @@
-//! Tests of limits that would take too long to reach on a real cluster: thousands of conversations,
-//! and groups of hundreds of users.
+//! Tests of limits that would take too long to reach on a real cluster: groups of hundreds of users.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{ENCRYPTED_MEMBERS_MAX, LIST_ENTRIES_MAX, MEMBERS_MAX};
+use super::{ENCRYPTED_MEMBERS_MAX, MEMBERS_MAX};
 use crate::{
-    Body, ChangeNumber, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch,
-    GrantEpoch, GroupId, Handshake, HistoryVisibility, ListTarget, MessageId, MlsContent, Outcome,
-    PrefetchedRows, Refusal, SendMessage, Timestamp, UserCommand, UserId, apply, apply_user,
+    Body, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch, GrantEpoch,
+    GroupId, Handshake, HistoryVisibility, MessageId, MlsContent, Outcome, PrefetchedRows, Refusal,
+    SendMessage, Timestamp, UserId, apply,
 };
 
 const AT: Timestamp = Timestamp(1000);
@@ -109,30 +108,6 @@ fn encrypted_group_has_lower_member_limit() {
     ));
     assert!(matches!(apply_to_group(&mut small, &encrypt()), Outcome::Accepted(_)));
     assert_eq!(apply_to_group(&mut small, &add(ENCRYPTED_MEMBERS_MAX)), refused, "one user is new");
-}
-
-#[test]
-fn conversation_limit_is_enforced_and_a_removal_frees_capacity() {
-    let id = |number: usize| ConversationId::group(&group(&format!("g{number}")));
-    let add = |number: usize| UserCommand::AddToList {
-        conversation: id(number),
-        to: ListTarget::Group(group(&format!("g{number}"))),
-        joined: ChangeNumber(0),
-    };
-    let mut alice = None;
-    let mut run = |command: &UserCommand| apply_user(&mut alice, AT, command, false).outcome;
-    run(&UserCommand::Create {
-        password_hash: "hash".to_owned(),
-        origin: crate::AccountOrigin::Password,
-    });
-    for number in 0..LIST_ENTRIES_MAX {
-        assert!(matches!(run(&add(number)), Outcome::Accepted(_)), "{number}");
-    }
-    let limit = LIST_ENTRIES_MAX as u64;
-    let refused = Outcome::Refused(Refusal::TooManyConversations { limit });
-    assert_eq!(run(&add(LIST_ENTRIES_MAX)), refused);
-    run(&UserCommand::RemoveFromList { conversation: id(0), left: ChangeNumber(0) });
-    assert!(matches!(run(&add(LIST_ENTRIES_MAX)), Outcome::Accepted(_)));
 }
 
 #[test]

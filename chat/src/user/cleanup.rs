@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountState, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, accepted, no_op,
-    push, refused,
+    AccountState, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, accepted,
+    conversation_list, no_op, push, refused,
 };
 use crate::id::DeviceId;
 use crate::limits::ENDED_DEVICES_MAX;
@@ -70,6 +70,8 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     user.known_addresses.clear();
     user.device_last_seen.clear();
     user.last_seen = Timestamp(0);
+    user.list.confirms_changes.clear();
+    user.list.unsolicited = super::UnsolicitedCount::default();
     user.hide_read = false;
     user.hide_presence = false;
     let blocks = std::mem::take(&mut user.blocks).into_keys().collect();
@@ -96,13 +98,16 @@ pub(super) fn apply_to_deleted(
         // A conversation admitted the user, or their imported messages, while they were being deleted.
         UserCommand::AddToList { .. } | UserCommand::RecordParticipation { .. } => {}
         UserCommand::RemoveFromList { conversation, left } => {
-            return super::remove_from_list(user, at, *conversation, *left);
+            return conversation_list::remove(user, at, *conversation, *left);
+        }
+        UserCommand::DiscardSummary { conversation } => {
+            return conversation_list::discard_summary(user, at, *conversation);
         }
         UserCommand::SetMuted { conversation, muted: false, last_seq } => {
-            return super::lists::set_muted(user, at, *conversation, false, *last_seq);
+            return conversation_list::set_muted(user, at, *conversation, false, *last_seq);
         }
         UserCommand::SetListFlag { conversation, flag, on: false } => {
-            return super::lists::set_flag(user, at, *conversation, *flag, false);
+            return conversation_list::set_flag(user, at, *conversation, *flag, false);
         }
         UserCommand::FinishCleanup { requested, ended_up_to } => {
             return finish(user, at, *requested, *ended_up_to);

@@ -163,8 +163,8 @@ fn notify(
     let mut writes = PushWriteSet::default();
     for (conversation, seq) in items {
         let notified = push.notified_seqs.get(conversation).copied().unwrap_or_default();
-        if *seq <= notified || user.conversations.get(conversation).is_none_or(|entry| entry.muted)
-        {
+        let entry = user.conversations.get(conversation);
+        if entry.is_none_or(|entry| entry.muted || *seq <= notified.max(entry.notified)) {
             continue;
         }
         push.notified_seqs.insert(*conversation, *seq);
@@ -180,7 +180,30 @@ fn notify(
         return no_op(at);
     }
     writes.registrations.insert(id);
-    accepted_with_number(at, None, push.last, writes)
+    let last = push.last;
+    items.iter().for_each(|(conversation, _)| merge_marks(user, *conversation, &mut writes));
+    accepted_with_number(at, None, last, writes)
+}
+
+/// Replaces the registrations' marks in a conversation by one in its list entry, once none of them
+/// needs a notification of what the entry's summary covers. So the marks do not grow with the list.
+pub(super) fn merge_marks(user: &mut User, id: ConversationId, writes: &mut PushWriteSet) {
+    let Some(entry) = user.conversations.get_mut(&id) else { return };
+    let Some(summary) = entry.summary else { return };
+    let is_waiting = |push: &PushRegistration| {
+        let mark = push.notified_seqs.get(&id).copied().unwrap_or_default();
+        mark.max(entry.notified) < summary.unseen && push.created_at <= summary.last_at
+    };
+    if !entry.muted && user.pushes.values().any(is_waiting) {
+        return;
+    }
+    entry.notified = summary.last_seq;
+    for (push, registration) in &mut user.pushes {
+        if registration.notified_seqs.get(&id).is_some_and(|mark| *mark <= summary.last_seq) {
+            registration.notified_seqs.remove(&id);
+            writes.notified_seqs.insert((*push, id));
+        }
+    }
 }
 
 /// Appends a notification under the next number and evicts the oldest completed ones beyond the

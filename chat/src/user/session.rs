@@ -1,19 +1,18 @@
 //! Applies session commands for a user's devices: sign-in, sign-out, token refresh and key
 //! packages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{AccountState, AddressDigest, Device, User, UserApplyResult, UserEvent, UserWriteSet};
 use super::{accepted, device_changed, no_op, outcome_only, push, refused};
 use crate::chain::Digest;
 use crate::id::DeviceId;
 use crate::limits::{DEVICES_MAX, KNOWN_ADDRESSES_MAX, LAST_SEEN_AGE_MAX_MS};
-use crate::number::{Seq, Timestamp};
+use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
-use crate::slot::ConversationId;
 
 /// The placeholder digest of a session that has no refresh token.
-const NO_REFRESH_TOKEN: Digest = Digest([0; 32]);
+pub(super) const NO_REFRESH_TOKEN: Digest = Digest([0; 32]);
 
 pub(super) fn end_session(user: &mut User, at: Timestamp, device: DeviceId) -> UserApplyResult {
     let Some(session) = user.devices.get(&device) else {
@@ -81,14 +80,10 @@ pub(super) fn admit_device(
     user: &mut User,
     at: Timestamp,
     device: DeviceId,
-    name: &str,
     issued_at: Timestamp,
-    start_seqs: &BTreeMap<ConversationId, Seq>,
+    new: Device,
 ) -> UserApplyResult {
-    let new = Device {
-        tokens_revoked_at: user.signed_out_at,
-        ..Device::new(name, at, NO_REFRESH_TOKEN, start_seqs)
-    };
+    let new = Device { tokens_revoked_at: user.signed_out_at, ..new };
     // An eviction only makes room, so a token is accepted if it may be newer: one from the same
     // second, or one without a time.
     let evicted_at = user.evicted_devices.get(&device);
@@ -107,7 +102,7 @@ pub(super) fn open_session(
     user: &mut User,
     at: Timestamp,
     device: DeviceId,
-    new: Device,
+    mut new: Device,
 ) -> UserApplyResult {
     if user.state == AccountState::Suspended {
         return refused(Refusal::Suspended);
@@ -123,6 +118,9 @@ pub(super) fn open_session(
     let is_full = user.devices.len() >= DEVICES_MAX;
     let mut writes = if is_full { evict_device(user, at) } else { UserWriteSet::default() };
     let evicted = writes.devices.first().copied();
+    if new.list_start.is_some() {
+        new.list_version = user.list.advance();
+    }
     user.devices.insert(device, new);
     writes.devices.insert(device);
     assert!(user.devices.len() <= DEVICES_MAX, "devices are bounded");

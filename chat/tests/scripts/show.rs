@@ -197,6 +197,10 @@ fn user_event(event: &UserEvent) -> String {
         UserEvent::CleanupPending => "  event: cleanup pending".to_owned(),
         UserEvent::AddedToList { to, .. } => format!("  event: listed {}", list_target(to)),
         UserEvent::RemovedFromList { .. } => "  event: unlisted".to_owned(),
+        UserEvent::FlagsChanged(chat::EntryFlags { pinned, archived, muted, .. }) => {
+            format!("  event: pinned {pinned}, archived {archived}, muted {muted}")
+        }
+        UserEvent::BacklogListed { .. } => "  event: backlog listed".to_owned(),
         UserEvent::PushAdded { push } => format!("  event: push registration {} added", push.0),
         UserEvent::PushRemoved { push } => format!("  event: push registration {} removed", push.0),
     }

@@ -476,7 +476,12 @@ impl World {
                 let peer = user(&words.word());
                 let conversation = ConversationId::direct(id, &peer);
                 let joined = change_after("joined", words);
-                UserCommand::AddToList { conversation, to: ListTarget::Peer(peer), joined }
+                UserCommand::AddToList {
+                    conversation,
+                    to: ListTarget::Peer(peer),
+                    joined,
+                    is_unsolicited: false,
+                }
             }
             "unlists" => {
                 let conversation = ConversationId::direct(id, &user(&words.word()));
@@ -518,6 +523,7 @@ impl World {
                     name,
                     issued_at,
                     start_seqs: BTreeMap::new(),
+                    list_start: None,
                 }
             }
             other => backend_command(device, other, words),
@@ -588,6 +594,7 @@ fn backend_command(device: DeviceId, verb: &str, words: &mut Tokenizer) -> UserC
             name: String::new(),
             refresh_digest: digest(&words.word()),
             start_seqs: BTreeMap::new(),
+            list_start: None,
         },
         "is-signed-out" => UserCommand::SignOut { password_hash: optional("password") },
         "is-suspended" => UserCommand::Suspend { suspended: true },
@@ -620,6 +627,7 @@ fn open_session(device: DeviceId, words: &mut Tokenizer) -> UserCommand {
         password_hash: if words.skip_if("with") { words.word() } else { "hash".to_owned() },
         address: chat::AddressDigest(if words.skip_if("from") { number(&words.word()) } else { 0 }),
         start_seqs: BTreeMap::new(),
+        list_start: None,
     }
 }
 

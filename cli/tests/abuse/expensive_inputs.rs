@@ -314,6 +314,7 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         "GET /v1/messages/{id}",
         "GET /v1/messages/{id}/replies?limit=100",
         "GET /v1/unread",
+        "GET /v1/conversations/{conversation}",
         "DELETE /v1/messages/{id}/reactions/{user}",
         "DELETE /v1/messages/{id}/reaction",
         "DELETE /v1/messages/{id}",

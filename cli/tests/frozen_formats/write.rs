@@ -60,8 +60,10 @@ pub(super) fn write_site() -> Site {
     writer.operator(&["backup", "now"]);
     let read = |user: Option<&str>, path: &str| {
         let mut response = writer.site.call(&format!("GET {path}"), &writer.api_key, user, b"");
-        // A search reports the time of the request.
-        response.as_object_mut().map(|fields| fields.remove("indexedThrough"));
+        // A search reports the time of the request, and a list's token changes with its summaries.
+        if let Some(fields) = response.as_object_mut() {
+            fields.retain(|name, _| name != "indexedThrough" && name != "token");
+        }
         Read { user: user.map(str::to_owned), path: path.to_owned(), response }
     };
     let as_ann =

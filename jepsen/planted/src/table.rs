@@ -92,6 +92,14 @@ bugs! {
         "A full mailbox drops hints without recording the lag";
     OfflineMessagesSkipped, "offline_messages_skipped", "node", "delivery", "client-side partition, kill",
         "A new connection skips the messages stored while the device was offline";
+    BacklogNotListed, "backlog_not_listed", "chat", "delivery", "client-side partition, dormant conversations",
+        "A dormant conversation is not listed for the devices that lack its messages";
+    ActiveIndexNotLoaded, "active_index_not_loaded", "node", "inbox", "kill, dormant conversations",
+        "A restarted replica forgets which conversations are active";
+    DeactivationNotCancelled, "deactivation_not_cancelled", "node", "inbox", "dormant conversations",
+        "A conversation becomes dormant although it changed after its summaries were made";
+    ListTokenSkipsChanges, "list_token_skips_changes", "node", "inbox", "dormant conversations",
+        "A page of a list's changes returns a token that is past the changes that did not fit";
     FanoutToRemovedMember, "fanout_to_removed_member", "node", "authz", "racing removal",
         "A removed member still receives fan-out";
     MembershipNotChecked, "membership_not_checked", "chat", "authz", "racing removal",

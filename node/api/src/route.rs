@@ -69,6 +69,12 @@ impl Route {
         Self { scopes: Some(scopes), handler: self.handler.route_layer(Extension(scopes)), ..self }
     }
 
+    /// Compresses large responses. They must have no credential and no key.
+    pub(crate) fn compressed(self) -> Self {
+        let layer = axum::middleware::from_fn(crate::compression::compress);
+        Self { handler: self.handler.route_layer(layer), ..self }
+    }
+
     /// Refuses API keys, because the route acts on the caller's own session.
     pub(crate) fn with_session(self) -> Self {
         let handler = self.handler.route_layer(Extension(NeedsSession));

@@ -254,13 +254,15 @@ impl Authenticator {
                 outcome => require_accepted(&outcome)?,
             }
         }
+        let starts = self.lists.device_starts(&identity.user).await?;
         let admit = UserCommand::AdmitDevice {
             issuer: issuer.clone(),
             is_application,
             device: identity.device,
             name: device_name.clone(),
             issued_at: *issued_at,
-            start_seqs: self.lists.initial_cursors(&identity.user).await?,
+            start_seqs: starts.start_seqs,
+            list_start: starts.list_start,
         };
         match self.propose(&identity.user, &admit).await?.outcome {
             Outcome::Refused(Refusal::NoSuchDevice | Refusal::UserDeleted) => {

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
@@ -70,11 +71,15 @@ struct StateChecker<'a> {
 ///
 /// # Errors
 /// If the tables cannot be read or written.
-pub(crate) fn check_and_reconcile(tables: &dyn Tables) -> Result<CheckReport, StoreError> {
+pub(crate) fn check_and_reconcile(tables: &Arc<dyn Tables>) -> Result<CheckReport, StoreError> {
     let all_local = |_: u16| true;
-    let mut checker = StateChecker::new(tables, &all_local);
+    let mut checker = StateChecker::new(&**tables, &all_local);
     checker.check_slots(0, chat::SLOTS, true)?;
     tables.write(std::mem::take(&mut checker.fixes))?;
+    // It would fail at the first damaged row, without a report.
+    if checker.report.problems.is_empty() {
+        shard::state::offline::reconcile_lists(tables)?;
+    }
     tables.flush()?;
     Ok(checker.report)
 }
@@ -155,6 +160,8 @@ impl StateChecker<'_> {
             | Key::ChannelUsage(..)
             | Key::Cursor(..)
             | Key::MemberHistory(..)
+            | Key::Activity(_)
+            | Key::UnreadBlock(..)
             | Key::Message(..)
             | Key::MessageRef(..)
             | Key::Attachment(..)
@@ -256,6 +263,14 @@ impl StateChecker<'_> {
             }
             Key::ChainCheckpoint(id) => self.start_chain(id, row::decode_chain_checkpoint(value)?),
             Key::Message(id, seq) => self.check_message(id, seq, value)?,
+            Key::Activity(id) => {
+                row::decode_activity(value)?;
+                self.require_conversation(id, "an activity mark");
+            }
+            Key::UnreadBlock(id, number) => {
+                let last = row::decode_unread_block(value)?.items().last().map(|it| it.seq(number));
+                self.require_seq_exists(id, last.unwrap_or_default(), "an unread index entry");
+            }
             Key::Change(id, number) => self.check_change(id, number, value)?,
             Key::Usage(id, _) | Key::ChannelUsage(id, _) => {
                 row::decode_usage(value)?;
@@ -314,6 +329,13 @@ impl StateChecker<'_> {
             Key::ListEntry(user, _) => {
                 row::decode_list_entry(value)?;
                 self.require_account(&user, "a conversation list entry");
+            }
+            Key::ListHead(user) => {
+                row::decode_list_head(value)?;
+                self.require_account(&user, "a conversation list");
+            }
+            Key::ListIndex(user, ..) | Key::ListChange(user, ..) | Key::DeviceBacklog(user, ..) => {
+                self.require_account(&user, "a conversation list index entry");
             }
             Key::Settings(user) => {
                 row::decode_settings(value)?;
@@ -492,7 +514,10 @@ impl StateChecker<'_> {
         let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
         let key = keys::list_entry(user, id);
         if !head.deleted && self.tables.get(&key)?.is_none() {
-            self.queue_fix(&key, row::encode_list_entry(&entry));
+            for (key, value) in row::list_entry_rows(user, id, &entry) {
+                self.fixes.put(key, value);
+            }
+            self.report.reconciled += 1;
         }
         Ok(())
     }

@@ -70,7 +70,7 @@ fn repair_of(config: &ClusterConfig, slot: u16) -> Option<Repair> {
     config.shards[&config.shard_of(Slot(slot))].repair
 }
 
-/// A refusal is final, such as that of a full conversation list, and so is not an error.
+/// A refusal is final, such as that of a deleted user, and so is not an error.
 async fn mend(
     config: &ClusterConfig,
     shards: &Shards,
@@ -86,8 +86,19 @@ async fn mend(
             }
             // Restores the list entry, and leaves an existing one as it is. For a deleted user, this
             // instead restarts their removal from conversations.
-            let add = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
+            let add = UserCommand::AddToList {
+                conversation,
+                to,
+                joined: ChangeNumber(0),
+                is_unsolicited: false,
+            };
             propose_to_user(router, &user, &add).await?;
+            activate(shards, conversation).await?;
+        }
+        // The list's summary may be of another age than the conversation.
+        Reference::ListEntry(user, conversation) => {
+            propose_to_user(router, &user, &UserCommand::DiscardSummary { conversation }).await?;
+            activate(shards, conversation).await?;
         }
         Reference::DeliveryCursor(user, conversation, seq) => {
             let Some(repair) = repair_of(config, conversation.slot()) else { return Ok(()) };
@@ -109,4 +120,10 @@ async fn mend(
         }
     }
     Ok(())
+}
+
+/// Makes a conversation active, so that its members' lists get new summaries.
+async fn activate(shards: &Shards, id: chat::ConversationId) -> Result<(), Problem> {
+    let command = proto::Command::SetActivity { id, step: proto::ActivityStep::Activate };
+    propose(shards.router(), id.slot(), command.encode()).await.map(drop)
 }

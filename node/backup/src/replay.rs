@@ -306,6 +306,7 @@ impl ReplayBounds {
             }
             Command::Conversation { .. }
             | Command::Receipts(_)
+            | Command::SetActivity { .. }
             | Command::Import { .. }
             | Command::Report(_)
             | Command::RaiseGrantEpoch { .. }

@@ -394,7 +394,7 @@ fn check_and_create_logs(
     node: NodeId,
 ) -> Result<CheckReport, Error> {
     let tables = &*storage.tables;
-    let report = check_and_reconcile(tables)?;
+    let report = check_and_reconcile(&storage.tables)?;
     let mut groups = rebuilt.groups.clone();
     for (group, shard) in &rebuilt.config.shards {
         if !shard.replicas.contains(&node) {

@@ -112,20 +112,20 @@ fn remove(tables: &dyn Tables, key: Bytes) {
     tables.write(batch).expect("in-memory tables cannot fail");
 }
 
-fn run_check(tables: &dyn Tables) -> CheckReport {
-    check_and_reconcile(tables).expect("in-memory tables cannot fail")
+fn run_check(tables: &Arc<MemoryTables>) -> CheckReport {
+    check_and_reconcile(&(tables.clone() as Arc<dyn Tables>)).expect("in-memory tables cannot fail")
 }
 
 /// Returns the problems reported after `corrupt` has modified valid tables.
 fn problems_after(corrupt: impl FnOnce(&dyn Tables)) -> Vec<String> {
     let tables = valid_tables();
     corrupt(&*tables);
-    run_check(&*tables).problems
+    run_check(&tables).problems
 }
 
 #[test]
 fn valid_state_has_no_problems() {
-    let report = run_check(&*valid_tables());
+    let report = run_check(&valid_tables());
     assert_eq!(report.problems, Vec::<String>::new());
     assert_eq!((report.conversations, report.messages, report.users), (1, 5, 2));
 }
@@ -169,9 +169,9 @@ fn chain_is_verified_from_the_checkpoint_after_expired_messages() {
         let head = ConversationHead { expired: Seq(expired), ..head(chain_at(Seq(5))) };
         put(&*tables, keys::head(id), row::encode_head(&head));
         (1..=expired).for_each(|seq| remove(&*tables, keys::message(id, Seq(seq))));
-        assert!(run_check(&*tables).problems[0].contains("chain"), "the checkpoint is missing");
+        assert!(run_check(&tables).problems[0].contains("chain"), "the checkpoint is missing");
         put(&*tables, keys::chain_checkpoint(id), checkpoint);
-        assert_eq!(run_check(&*tables).problems, Vec::<String>::new());
+        assert_eq!(run_check(&tables).problems, Vec::<String>::new());
     }
 }
 
@@ -225,6 +225,8 @@ fn check_slot_reports_problems_without_writing() {
         created_at: Timestamp(1),
         refresh_digest: Digest([0; 32]),
         start_seqs: starts,
+        list_start: None,
+        list_version: chat::ListVersion(0),
         key_package: Vec::new(),
         tokens_revoked_at: chat::Timestamp(0),
     };
@@ -307,11 +309,13 @@ fn deferred_device_start_is_kept() {
         created_at: Timestamp(1),
         refresh_digest: Digest([0; 32]),
         start_seqs: [(direct(), Device::START_AT_UNDELIVERED)].into(),
+        list_start: None,
+        list_version: chat::ListVersion(0),
         key_package: Vec::new(),
         tokens_revoked_at: Timestamp(0),
     };
     put(&*tables, keys::device(&user("anna"), DEVICE), row::encode_device(&device));
-    let report = run_check(&*tables);
+    let report = run_check(&tables);
     assert_eq!((report.problems.len(), report.reconciled), (0, 0));
 }
 
@@ -324,12 +328,14 @@ fn device_start_beyond_the_last_message_is_lowered() {
         created_at: Timestamp(1),
         refresh_digest: Digest([0; 32]),
         start_seqs: starts.into(),
+        list_start: None,
+        list_version: chat::ListVersion(0),
         key_package: Vec::new(),
         tokens_revoked_at: chat::Timestamp(0),
     };
     let key = keys::device(&user("anna"), DEVICE);
     put(&*tables, key.clone(), row::encode_device(&device));
-    let report = run_check(&*tables);
+    let report = run_check(&tables);
     assert_eq!((report.problems.len(), report.reconciled), (0, 1));
     let value = tables.get(&key).expect("readable").expect("present");
     let device = row::decode_device(&value).expect("valid");
@@ -338,7 +344,7 @@ fn device_start_beyond_the_last_message_is_lowered() {
         expected.sort();
         expected.iter().map(|id| if *id == direct() { Seq(5) } else { Seq(0) }).collect::<Vec<_>>()
     });
-    assert_eq!(run_check(&*tables).reconciled, 0, "once");
+    assert_eq!(run_check(&tables).reconciled, 0, "once");
 }
 
 #[test]
@@ -351,11 +357,11 @@ fn user_erased_during_backup_is_erased_again() {
     let cleanup = chat::Cleanup { requested: 1, finished: 1, erase: true, ..Default::default() };
     let deleted = Account { state: chat::AccountState::Deleted, cleanup, ..account() };
     put(&*tables, keys::user(&anna), row::encode_account(&deleted));
-    let report = run_check(&*tables);
+    let report = run_check(&tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
     assert!(account().cleanup.is_pending() && account().cleanup.erase);
     assert!(read(keys::pending_cleanup(&anna)).is_some());
-    assert_eq!(run_check(&*tables).reconciled, 0, "once");
+    assert_eq!(run_check(&tables).reconciled, 0, "once");
 }
 
 #[test]
@@ -377,12 +383,12 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
         passive: false,
     };
     put(&*tables, keys::member(id, &user("ben")), row::encode_member(&member));
-    let report = run_check(&*tables);
+    let report = run_check(&tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
     let entry =
         tables.get(&keys::list_entry(&user("ben"), id)).expect("readable").expect("present");
     assert_eq!(row::decode_list_entry(&entry).expect("valid").to, ListTarget::Group(group));
-    assert_eq!(run_check(&*tables).reconciled, 0, "once");
+    assert_eq!(run_check(&tables).reconciled, 0, "once");
 }
 
 #[test]
@@ -396,7 +402,7 @@ fn channel_members_are_counted_and_listed() {
     let channel = Some(chat::ChannelHead { member_count: 1, membership_epoch: ChangeNumber(1) });
     let head = ConversationHead { kind, last_seq: Seq(0), channel, ..head(Chain::default()) };
     put(&*tables, keys::head(id), row::encode_head(&head));
-    let problems = run_check(&*tables).problems;
+    let problems = run_check(&tables).problems;
     assert!(problems[0].contains("has 0 channel members instead of 1"), "{problems:?}");
     let role = Role::Member;
     let joined_at = Seq(0);
@@ -404,7 +410,7 @@ fn channel_members_are_counted_and_listed() {
     let member = Member { role, joined_at, joined_change, passive: false };
     let stored = chat::ChannelMember { member, read: Seq(0) };
     put(&*tables, keys::channel_member(id, &ben), row::encode_channel_member(&stored));
-    let report = run_check(&*tables);
+    let report = run_check(&tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
     assert!(tables.get(&keys::list_entry(&ben, id)).expect("readable").is_some());
 }

@@ -3,8 +3,8 @@
 //!
 //! The nodes must be stopped, which the directory locks enforce. Entries that only the lost nodes
 //! had are lost, and there is no way to know which those were. A recovery plan therefore shows how
-//! far each log reaches, and the operator chooses the survivor. Recovery appends one entry to each
-//! log, like an ordinary membership change. The entry in the metadata group records the actor and
+//! far each log reaches, and the operator chooses the survivor. Recovery appends to each log an
+//! ordinary membership change, and what makes conversation lists agree with conversations. The entry in the metadata group records the actor and
 //! starts a new history epoch.
 //!
 //! This needs a survivor that has every shard. Otherwise `backup::merge` combines several survivors
@@ -31,6 +31,9 @@ use thiserror::Error;
 pub use self::plan::plan_shards;
 pub use self::plan::{CopySource, ShardCopy, ShardPlan};
 use crate::identity::{self, IdentityError};
+
+/// The most commands in one of the entries that a recovery appends.
+const ENTRY_COMMANDS: usize = 4096;
 
 /// Why a recovery operation was refused or did not complete.
 #[derive(Debug, Error)]
@@ -317,8 +320,14 @@ impl SurvivorDir {
         // Use the groups on disk, because a shard that was just split off is not in the cluster
         // config yet.
         let shards = report.groups.keys().map(|group| GroupId(*group)).chain(unstarted.into_keys());
+        let unapplied = self.unapplied_commands(report)?.into_iter().map(|(_, command)| command);
+        let repairs = offline::list_repairs(&self.opened.tables, unapplied)?;
         for group in shards.filter(|group| *group != GroupId::META) {
             raft::force_single_voter(journal, group, survivor, at_ms, Vec::new())?;
+            // A shard ignores the commands for other slots, and its own may change with a split.
+            for commands in repairs.chunks(ENTRY_COMMANDS) {
+                raft::force_single_voter(journal, group, survivor, at_ms, commands.to_vec())?;
+            }
         }
         let command = proto::cluster::encode_cluster_command(actor, &Command::Recover { survivor });
         raft::force_single_voter(journal, GroupId::META, survivor, at_ms, vec![command])?;
@@ -344,21 +353,10 @@ impl SurvivorDir {
             let group = proto::keys::decode_applied(&key).map_err(|error| fatal(&error))?;
             unstarted.insert(group, decode_applied(&row)?);
         }
-        for group in report.groups.keys().map(|group| GroupId(*group)) {
-            if group == GroupId::META {
-                continue;
-            }
-            let from = applied_index(&self.opened, group)?.map_or(0, |index| index + 1);
-            for (index, payload) in raft::read_payloads_from(&self.opened.journal, group, from)? {
-                let entry = proto::log::Entry::decode(payload).map_err(|error| fatal(&error))?;
-                for command in entry.commands {
-                    let command = proto::decode_command(&command);
-                    if let proto::Command::Split { to, .. } = command.map_err(|e| fatal(&e))? {
-                        let position = Some(Position { term: 0, node: 0, index });
-                        let initial_state = AppliedState { position, ..AppliedState::default() };
-                        unstarted.entry(to).or_insert(initial_state);
-                    }
-                }
+        for (index, command) in self.unapplied_commands(report)? {
+            if let proto::Command::Split { to, .. } = command {
+                let position = Some(Position { term: 0, node: 0, index });
+                unstarted.entry(to).or_insert(AppliedState { position, ..AppliedState::default() });
             }
         }
         // A group that is past its initial state has lost its log. That is corruption, which
@@ -367,6 +365,27 @@ impl SurvivorDir {
             |state: &AppliedState| state.position.is_some_and(|at| (at.term, at.node) == (0, 0));
         unstarted.retain(|group, state| !report.groups.contains_key(&group.0) && is_initial(state));
         Ok(unstarted)
+    }
+
+    /// Returns the commands in the shards' logs that the tables lack, each with its log index.
+    fn unapplied_commands(
+        &self,
+        report: &SurvivorReport,
+    ) -> Result<Vec<(u64, proto::Command)>, RecoverError> {
+        let fatal = |error: &dyn std::fmt::Display| {
+            FatalError::new(format!("cannot decode a log entry: {error}"))
+        };
+        let mut commands = Vec::new();
+        for group in report.groups.keys().map(|group| GroupId(*group)).filter(|it| !it.is_meta()) {
+            let from = applied_index(&self.opened, group)?.map_or(0, |index| index + 1);
+            for (index, payload) in raft::read_payloads_from(&self.opened.journal, group, from)? {
+                let entry = proto::log::Entry::decode(payload).map_err(|error| fatal(&error))?;
+                for command in entry.commands {
+                    commands.push((index, proto::decode_command(&command).map_err(|e| fatal(&e))?));
+                }
+            }
+        }
+        Ok(commands)
     }
 }
 

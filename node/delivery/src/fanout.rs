@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::LazyLock;
 
-use chat::{Change, ConversationId, DeviceId, MessageId, Seq, UserEvent, UserId};
+use chat::{Change, ConversationId, DeviceId, EntryFlags, MessageId, Seq, UserEvent, UserId};
 use metrics::{Counter, counter};
 use proto::ProblemCode;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,8 @@ pub enum Hint {
     Cursor(Arc<CursorUpdate>),
     /// The user's read marker in a channel advanced.
     ChannelRead(Arc<ReadMarker>),
+    /// The user pinned, archived or muted a conversation, or undid that.
+    Flags(Arc<EntryFlags>),
     /// The user's membership in this conversation may have changed: they were added, or their
     /// conversation list changed.
     MembershipChanged(ConversationId),
@@ -64,6 +66,7 @@ impl Hint {
             Self::Typing(_) | Self::Partial(_) => None,
             Self::Cursor(update) => Some(update.conversation),
             Self::ChannelRead(marker) => Some(marker.conversation),
+            Self::Flags(flags) => Some(flags.conversation),
             Self::MembershipChanged(conversation) | Self::Removed(conversation) => {
                 Some(*conversation)
             }
@@ -196,8 +199,12 @@ impl Fanout {
             UserEvent::RemovedFromList { .. }
                 if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
             UserEvent::AddedToList { conversation, .. }
+            | UserEvent::BacklogListed { conversation }
             | UserEvent::RemovedFromList { conversation } => {
                 self.registry.post(user, &Hint::MembershipChanged(*conversation));
+            }
+            UserEvent::FlagsChanged(flags) => {
+                self.registry.post(user, &Hint::Flags(Arc::new(*flags)))
             }
             UserEvent::Created
             | UserEvent::ProfileChanged

@@ -82,8 +82,8 @@ pub(crate) struct Session {
     /// Message operations and change confirmations that await their outcome.
     pending_changes: BTreeMap<Ticket, PendingChange>,
     typing: TypingTracker,
-    /// The connection was opened with a valid resume token.
-    resumed: bool,
+    /// The connection tracks some conversations only once they change.
+    tracks_lazily: bool,
     /// Messages are sent together with their delivery status (JSON clients).
     with_status: bool,
     /// The user is away from the client, so the connection does not suppress push notifications.
@@ -112,7 +112,7 @@ impl Session {
             pending_history: BTreeMap::new(),
             pending_changes: BTreeMap::new(),
             typing: TypingTracker::default(),
-            resumed: false,
+            tracks_lazily: false,
             with_status: false,
             is_background: false,
             next_ticket: 1,
@@ -147,6 +147,10 @@ impl Session {
 
     pub(crate) fn is_background(&self) -> bool {
         self.is_background
+    }
+
+    pub(crate) fn prefers_heads(&self) -> bool {
+        self.deliveries.prefers_heads()
     }
 
     /// Returns the next action. The driver must execute actions in this order.
@@ -275,6 +279,7 @@ impl Session {
             }
             ClientRequest::Watch(users) => self.actions.push_back(Action::Watch(users)),
             ClientRequest::SetBackground(is_background) => self.set_background(is_background),
+            ClientRequest::PreferHeads => self.deliveries.prefer_heads(),
             ClientRequest::ReadHistory { tag, query } => self.read_history(tag, query),
             ClientRequest::Ping { tag } => self.emit(SessionOutput::Pong { tag }),
             ClientRequest::Invalid(response) => self.emit(*response),

@@ -16,6 +16,7 @@
 
 mod changes;
 pub(crate) mod channels;
+mod heads;
 mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,6 +39,7 @@ use super::protocol::Watermarks;
 pub(crate) struct DevicePosition {
     pub(crate) kind: Arc<ConversationKind>,
     pub(crate) is_channel: bool,
+    pub(crate) is_encrypted: bool,
     /// The first seq that the user may see.
     pub(crate) visible_from: Seq,
     /// The first seq that the device does not have.
@@ -69,6 +71,8 @@ struct ConversationState {
     last_seq: Seq,
     /// See [`DevicePosition::skip_own_until`].
     skip_own_until: Seq,
+    /// The last seq that a [head](heads) has skipped, or 0.
+    skipped_to: Seq,
     /// The conversation is in `read_queue`.
     queued: bool,
     /// The next message may not be sent yet.
@@ -184,6 +188,9 @@ pub(crate) struct DeliveryTracker {
     untracked_cursors: BTreeMap<ConversationId, Watermarks>,
     /// Boxed, because it is rare.
     unreadable: Option<Box<UnreadableSlots>>,
+    prefers_heads: bool,
+    /// The [`heads`] that are yet to be sent.
+    heads: Vec<(ConversationId, Seq)>,
     loaded: bool,
     caught_up: bool,
 }
@@ -191,7 +198,7 @@ pub(crate) struct DeliveryTracker {
 /// Limit on the entries of `left`, and on those of `untracked_cursors`. A conversation whose entry
 /// was evicted is treated as on a new connection: messages may be sent again after a rejoin, and a
 /// lagging replica may supply an older cursor.
-const UNTRACKED_MAX: usize = chat::limits::CONVERSATIONS_MAX;
+const UNTRACKED_MAX: usize = 10_000;
 
 /// Returns the value of `id`, inserting the default if there is none. Evicts the entry with the
 /// lowest id if the map would exceed [`UNTRACKED_MAX`].
@@ -203,7 +210,7 @@ fn bounded_entry<V: Default>(map: &mut BTreeMap<ConversationId, V>, id: Conversa
 }
 
 impl DeliveryTracker {
-    /// Sets the positions of all conversations. Returns the conversations that must be refreshed.
+    /// Sets the positions of all conversations, given most recently active first. Returns the conversations that must be refreshed.
     pub(crate) fn load_positions(
         &mut self,
         positions: Vec<(ConversationId, DevicePosition)>,
@@ -214,8 +221,9 @@ impl DeliveryTracker {
         let is_complete = !is_reload && self.unreadable.is_none();
         let skip_changes =
             is_complete && self.skips_old_changes && changes::never_confirmed_changes(&positions);
+        let mut budget = heads::TOTAL_BACKLOG_MAX;
         for (id, position) in positions {
-            self.merge_position(id, position);
+            self.merge_or_skip(id, position, &mut budget);
             if skip_changes {
                 self.skip_to_new_changes(id);
             }
@@ -237,7 +245,10 @@ impl DeliveryTracker {
     pub(crate) fn update_position(&mut self, id: ConversationId, position: Option<DevicePosition>) {
         match position {
             Some(position) if position.is_channel => self.request_channel_check(id),
-            Some(position) => self.merge_position(id, position),
+            Some(position) => {
+                let mut budget = heads::TOTAL_BACKLOG_MAX;
+                self.merge_or_skip(id, position, &mut budget);
+            }
             None => self.untrack(id),
         }
     }
@@ -258,6 +269,7 @@ impl DeliveryTracker {
                 // have them yet.
                 last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
                 skip_own_until: position.skip_own_until,
+                skipped_to: Seq(0),
                 queued: false,
                 paused: false,
                 visible_from: position.visible_from,
@@ -467,9 +479,11 @@ impl DeliveryTracker {
         self.advance(id);
     }
 
-    /// Whether delivery on this connection has reached exactly `seq`.
-    pub(crate) fn is_at(&self, id: ConversationId, seq: Seq) -> bool {
-        self.conversations.get(&id).is_some_and(|state| state.next == seq.next())
+    /// Whether delivery on this connection has reached exactly `seq`, and has skipped nothing that is
+    /// unconfirmed.
+    pub(crate) fn is_contiguous(&self, id: ConversationId, seq: Seq) -> bool {
+        let state = self.conversations.get(&id);
+        state.is_some_and(|it| it.next == seq.next() && it.skipped_to <= it.cursor.delivered)
     }
 
     /// Returns whether the hint for `seq` is still to come and would add nothing. If so, records it

@@ -59,6 +59,8 @@ pub(crate) enum ClientRequest {
     Watch(BTreeSet<UserId>),
     /// Moves the connection to the background, or back to the foreground.
     SetBackground(bool),
+    /// Asks for heads in place of a long backlog.
+    PreferHeads,
     /// Reads a page of history.
     ReadHistory { tag: u64, query: HistoryQuery },
     /// Checks that the connection is alive.
@@ -120,6 +122,10 @@ pub(crate) enum SessionOutput {
     NewGroup(ConversationId),
     /// Where the delivery of some channels starts.
     ChannelHeads(Vec<ChannelStart>),
+    /// The messages of these conversations up to these seqs are not sent.
+    Heads(Vec<(ConversationId, Seq)>),
+    /// The user changed the flags of a list entry. `None` if such a change may have been missed.
+    ListChanged(Option<chat::EntryFlags>),
     /// All messages stored before the connection opened have been sent.
     CaughtUp,
     /// The delivery status of the user's own messages changed.

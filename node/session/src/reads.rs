@@ -1,10 +1,11 @@
 //! The queries with which an open session reads one conversation. Those for many conversations at
-//! once are in [`batch`] and [`positions`].
+//! once are in [`batch`], [`list`] and [`positions`].
 //!
 //! Membership is checked by each read: a removed user gets nothing, and a rejoined one gets nothing
 //! from the time in between.
 
 pub(crate) mod batch;
+pub(crate) mod list;
 pub(crate) mod positions;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ pub fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     server.register::<ReadOwnMessages>();
     server.register::<ReadDeviceIds>();
     server.register::<ReadSenderView>();
+    list::register_queries(server, recent);
     positions::register_queries(server, recent);
     batch::register::<ReadMissedStatus>(server, recent);
     batch::register::<ReadNewestConfirmed>(server, recent);

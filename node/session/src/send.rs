@@ -29,8 +29,8 @@ use std::sync::Arc;
 use assets::{AssetService, referenced_assets};
 use auth::tokens::Identity;
 use chat::{
-    AssetId, ChangeMessage, Command, ConversationHead, ConversationId, ListTarget, MessageOp,
-    Outcome, SendMessage, Seq, UserCommand, UserId,
+    AssetId, ChangeMessage, Command, ConversationHead, ConversationId, MessageOp, Outcome,
+    SendMessage, Seq, UserCommand, UserId,
 };
 use proto::text::check_graphemes;
 use proto::{Destination, Problem, ProblemCode};
@@ -47,7 +47,7 @@ pub use self::outcome::{
 };
 pub use self::policy::Policies;
 pub use self::proposal::{Proposal, SubmittedMessage};
-use self::queries::{Authorize, IsStored};
+use self::queries::{Authorize, FindThreadRoot, IsStored};
 pub use self::queries::{Permission, register_queries};
 
 /// Checks and submits the commands that users send to conversations.
@@ -84,7 +84,7 @@ impl SendPipeline {
 
     /// Runs the quick checks of a connection's proposal, and completes the command with what its
     /// shard cannot know. Only a refusal, the first message in a direct conversation through this
-    /// node, or a miss in the profile cache may wait for other nodes.
+    /// node, a reply in a thread, or a miss in the profile cache may wait for other nodes.
     ///
     /// # Errors
     /// The problem to answer with. Nothing was proposed.
@@ -122,9 +122,37 @@ impl SendPipeline {
             mls_validation::validate_handshake(id, encrypted)?;
         }
         if let Some(receiver) = new_peer {
-            Box::pin(self.lists.check_direct_conversation(id, &message.sender, receiver)).await?;
+            let is_unsolicited = is_unsolicited(message, receiver);
+            let check =
+                self.lists.check_direct_conversation(id, &message.sender, receiver, is_unsolicited);
+            Box::pin(check).await?;
+        }
+        if let Command::Send(message) = &mut proposal.command
+            && let Some(thread) = message.body.thread
+        {
+            message.body.thread = Some(Box::pin(self.thread_root(id, message, thread)).await?);
         }
         Ok(())
+    }
+
+    /// Returns the first message of the thread that `thread` is in, because threads do not nest.
+    async fn thread_root(
+        &self,
+        id: ConversationId,
+        message: &SendMessage,
+        thread: Seq,
+    ) -> Result<Seq, Problem> {
+        let query = || FindThreadRoot {
+            id,
+            thread,
+            device: message.device,
+            message_id: message.message_id.clone(),
+        };
+        if let Some(root) = self.shards.query(query()).await? {
+            return Ok(root);
+        }
+        // If the message still does not exist, the shard refuses the send.
+        Ok(self.shards.query_with(Recency::Linearizable, query()).await?.unwrap_or(thread))
     }
 
     /// Checks a command with which `caller` creates, joins or manages conversation `id`: its size,
@@ -302,7 +330,14 @@ impl SendPipeline {
         match (proposal.new_direct_peer, proposal.command) {
             (Some(receiver), Command::Send(message)) => {
                 let lists = Arc::clone(&self.lists);
-                Box::pin(await_and_add_to_lists(lists, id, message.sender, receiver, routed))
+                let is_unsolicited = is_unsolicited(&message, &receiver);
+                Box::pin(await_and_add_to_lists(
+                    lists,
+                    message.sender,
+                    receiver,
+                    is_unsolicited,
+                    routed,
+                ))
             }
             _ => routed,
         }
@@ -336,15 +371,23 @@ fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
     }
 }
 
+/// Returns whether a first message counts against the rate at which others may add to the list of
+/// `receiver`. The application's backend is not limited.
+fn is_unsolicited(message: &SendMessage, receiver: &UserId) -> bool {
+    let sender = Identity { user: message.sender.clone(), device: message.device };
+    sender.user != *receiver && !sender.is_backend()
+}
+
 /// Awaits the outcome of a message that may start a direct conversation. If it does, adds the
 /// conversation to both users' lists before returning.
 async fn await_and_add_to_lists(
     lists: Arc<ConversationLists>,
-    id: ConversationId,
     sender: UserId,
     receiver: UserId,
+    is_unsolicited: bool,
     routed: OutcomeFuture,
 ) -> Result<Outcome, RouteError> {
+    let id = ConversationId::direct(&sender, &receiver);
     let result = routed.await;
     if let Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) = &result
         && commit.seq == Seq(1)
@@ -354,10 +397,9 @@ async fn await_and_add_to_lists(
             return result;
         }
         lists.remember_direct(id);
-        let peer_target = |user: &UserId| ListTarget::Peer(user.clone());
-        let sender_target = peer_target(&receiver);
-        let receiver_target = peer_target(&sender);
-        lists.add_to_lists(id, &[(sender, sender_target), (receiver, receiver_target)]).await;
+        // Otherwise retries of one message could use up the receiver's limit.
+        let is_new = matches!(result, Ok(Outcome::Accepted(_)));
+        lists.add_direct_to_lists(sender, receiver, is_unsolicited && is_new).await;
     }
     result
 }

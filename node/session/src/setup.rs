@@ -1,6 +1,6 @@
-//! Session setup: authenticates the access token, and loads the device's position in each of the
-//! user's conversations. Loading takes two rounds: the user's shard, then the shards of the
-//! conversations concurrently.
+//! Session setup: authenticates the access token, and loads the device's position in the conversations
+//! that the user's [list](super::reads::list) names. The shards of those conversations are read
+//! concurrently.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,7 @@ use delivery::fanout::Mailbox;
 use delivery::resume::{AppliedIndexes, ResumeToken};
 use proto::{Problem, ProblemCode};
 use runtime::cost::{self, Payer};
+use shard::read::history::DeviceStart;
 use shard::read::query::Recency;
 use tokio::time::{Instant, sleep};
 use transport::ConnectionPermit;
@@ -24,9 +25,8 @@ use super::core::{AuthenticatedClient, TokenExpiry};
 use super::deliveries::DevicePosition;
 use super::reads::batch::read_conversations;
 use super::reads::is_permanent;
-use super::reads::positions::{
-    self, ConversationList, PositionRequest, ReadLastSeqs, ReadPositions,
-};
+use super::reads::list::{Candidate, ConversationList, read_list};
+use super::reads::positions::{self, PositionRequest, ReadLastSeqs, ReadPositions};
 use crate::SessionContext;
 
 /// Random bytes in a connection id, matching the length of the example in
@@ -81,8 +81,12 @@ pub(crate) async fn authenticate(
         // The presented token stays valid until a newer one is issued.
         (Some(_), Some(presented)) => presented.to_owned(),
         _ => {
-            let empty =
-                ResumeToken { indexes: AppliedIndexes::new(), unacked: None, has_channels: false };
+            let empty = ResumeToken {
+                indexes: AppliedIndexes::new(),
+                unacked: None,
+                has_channels: false,
+                has_heads: false,
+            };
             empty.encode(&identity, &context.tokens).unwrap_or_default()
         }
     };
@@ -148,12 +152,12 @@ async fn read_initial_heads(
     context: &SessionContext,
     identity: &Identity,
 ) -> Result<(InitialHeads, BTreeSet<u16>), Problem> {
-    let (list, _) = positions::read_list(context, identity, None).await?;
-    let all = list.conversations.into_iter().map(|(id, _)| (id, ())).collect();
+    let list = read_list(context, identity, None, BTreeSet::new()).await?;
+    let all = list.conversations.into_keys().map(|id| (id, ())).collect();
     // Linearizable: a just acknowledged message that the read lacks would later be delivered as new.
     let read = read_conversations(context, Recency::Linearizable, &ReadLastSeqs {}, all).await?;
     let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
-    Ok((heads, read.unavailable))
+    Ok((heads, list.unavailable.into_iter().flatten().chain(read.unavailable).collect()))
 }
 
 /// The state with which an authenticated session starts.
@@ -175,7 +179,7 @@ pub(crate) struct SessionSetup {
 /// Which conversations were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoadMode {
-    /// All conversations.
+    /// All that the list names.
     Full,
     /// Only those that are unconfirmed in the resume token or have changed since.
     Resumed,
@@ -198,10 +202,14 @@ pub(crate) struct LoadedPositions {
     /// The conversations with the newest messages, newest first.
     pub(crate) recent: Vec<ConversationId>,
     pub(crate) mode: LoadMode,
+    /// See [`ConversationList::is_whole_list`].
+    pub(crate) is_whole_list: bool,
+    /// See [`ConversationList::confirms_changes`].
+    pub(crate) confirms_changes: bool,
 }
 
 /// Loads the device's positions: in the conversations that changed since `resume_from` or that it
-/// lists as unconfirmed if possible, otherwise in all of the user's. The device's own messages up to
+/// lists as unconfirmed if possible, otherwise in all that the list names. The device's own messages up to
 /// `initial_heads` are skipped.
 ///
 /// The reads are linearizable where possible, so that everything acknowledged before this connection
@@ -217,12 +225,11 @@ pub(crate) async fn load_positions(
 ) -> Result<LoadedPositions, Problem> {
     let with_channels = resume_from.as_ref().is_some_and(|token| token.has_channels);
     let (since, unacked) = resume_from.map(|it| (Arc::new(it.indexes), it.unacked)).unzip();
-    let (mut list, is_fresh) = wait_for_list(&context, &identity, since.clone()).await?;
+    let unacked = unacked.flatten().unwrap_or_default();
+    let list = wait_for_list(&context, &identity, since.clone(), unacked).await?;
+    let is_fresh = list.is_fresh;
     let is_reset = since.is_some() && !list.is_tracked;
     let since = since.filter(|_| list.is_tracked);
-    if since.is_some() {
-        list.conversations.extend(unacked.flatten().into_iter().flatten().map(|id| (id, true)));
-    }
     let user_slot = identity.user.slot();
     let read = ReadPositions { identity, since, with_channels };
     let mut loaded = read_positions(&context, &read, list, initial_heads.as_ref()).await?;
@@ -255,8 +262,8 @@ pub(crate) async fn reload_positions(
     scope: &ReloadScope,
     initial_heads: Option<InitialHeads>,
 ) -> Result<LoadedPositions, Problem> {
-    let (mut list, _) = wait_for_list(&context, &identity, None).await?;
-    list.conversations.retain(|(id, _)| scope.includes(*id));
+    let mut list = wait_for_list(&context, &identity, None, BTreeSet::new()).await?;
+    list.conversations.retain(|id, _| scope.includes(*id));
     let read = ReadPositions { identity, since: None, with_channels: true };
     read_positions(&context, &read, list, initial_heads.as_ref()).await
 }
@@ -266,30 +273,30 @@ async fn wait_for_list(
     context: &SessionContext,
     identity: &Identity,
     since: Option<Arc<AppliedIndexes>>,
-) -> Result<(ConversationList, bool), Problem> {
+    required: BTreeSet<ConversationId>,
+) -> Result<ConversationList, Problem> {
     loop {
-        match positions::read_list(context, identity, since.clone()).await {
+        match read_list(context, identity, since.clone(), required.clone()).await {
             Err(problem) if !is_permanent(&problem) => sleep(RETRY_INTERVAL).await,
             result => return result,
         }
     }
 }
 
-/// Runs `read` for the conversations in `list`. Of two entries for one, the later counts.
+/// Runs `read` for the conversations in `list`.
 async fn read_positions(
     context: &SessionContext,
     read: &ReadPositions,
     list: ConversationList,
     initial_heads: Option<&InitialHeads>,
 ) -> Result<LoadedPositions, Problem> {
-    let mut requests = BTreeMap::new();
-    for (id, is_required) in list.conversations {
-        let start = list.starts.get(&id).copied().unwrap_or_default();
+    let mut requests = Vec::new();
+    for (id, Candidate { start, may_be_new: is_required }) in list.conversations {
+        let start = DeviceStart::new(start, list.signed_in_at);
         let head = initial_heads.and_then(|heads| heads.get(&id));
         let skip_own_until = head.copied().unwrap_or_default();
-        requests.insert(id, PositionRequest { is_required, start, skip_own_until });
+        requests.push((id, PositionRequest { is_required, start, skip_own_until }));
     }
-    let requests = Vec::from_iter(requests);
     let result = read_conversations(context, Recency::Linearizable, read, requests).await?;
     let mode = match read.since {
         None => LoadMode::Full,
@@ -307,7 +314,9 @@ async fn read_positions(
     let recent = loaded_ids().take(RECENT_CONVERSATIONS_MAX).collect();
     Ok(LoadedPositions {
         fresh,
-        unavailable: result.unavailable,
+        unavailable: list.unavailable.into_iter().flatten().chain(result.unavailable).collect(),
+        is_whole_list: list.is_whole_list,
+        confirms_changes: list.confirms_changes,
         positions,
         channels,
         recent,

@@ -354,6 +354,7 @@ async fn new_device_skips_old_messages_but_gets_new_conversations() {
         name: String::new(),
         refresh_digest: chat::Digest([0; 32]),
         start_seqs: [(direct(), Seq(1))].into(),
+        list_start: None,
     };
     fake.apply_user(&bob.user, &open);
     let (mut conn, missed) = connect_caught_up(&context, &phone).await;
@@ -573,17 +574,17 @@ async fn message_to_unknown_user_is_refused_and_next_one_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_conversation_list_refuses_only_new_conversations() {
+async fn rate_limit_of_a_list_refuses_only_new_conversations() {
     let (fake, context, alice, _bob) = setup();
     let carol = fake.create_user("carol", 3);
     fake.send_direct(&carol, "bob", "before");
-    fake.add_direct_conversations("bob", 0..9_000);
+    fake.add_direct_conversations("bob", 0..chat::limits::UNSOLICITED_DIRECT_MAX as usize);
     let (mut new_contact, _) = connect_caught_up(&context, &alice).await;
     for tag in [1, 2] {
         new_contact.send(tag, "bob", "hello").await;
         let frames::sent::Result::Problem(problem) = new_contact.expect_send_result(tag).await
         else {
-            panic!("expected a problem for the full list")
+            panic!("expected a problem for the rate limit")
         };
         assert_eq!((problem.code.as_str(), problem.unknown), ("too_many_conversations", false));
     }
@@ -808,7 +809,14 @@ async fn address_changes_go_to_clients_that_asked_for_them() {
             addresses.clone(),
         );
         let token = token(&context, &alice);
-        let hello = frames::Hello { token, version: 1, resume: None, nodes, background: false };
+        let hello = frames::Hello {
+            token,
+            version: 1,
+            resume: None,
+            nodes,
+            background: false,
+            heads: false,
+        };
         client.request(ClientFrame::Hello(hello)).await;
         let ServerFrame::Welcome(welcome) = client.next_frame().await else {
             panic!("expected a welcome first")

@@ -21,11 +21,13 @@
 //! The rules for messages are in `chat`, and row encodings are in `proto`. Nothing here waits for
 //! other nodes. The only task is [`Outbox`], which only resends what the state lists.
 
+mod active_index;
 mod applied;
 mod apply_run;
 mod asset_state;
 mod cache;
 mod content;
+mod conversation_lists;
 mod event;
 mod executor;
 mod feed;
@@ -47,6 +49,7 @@ mod state_machine;
 mod targets;
 mod threads;
 
+pub use active_index::{ActiveIndex, ActivityChange, IdleConversation};
 pub use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_applied_row};
 pub use event::{Audience, EventBatch, ShardEvent, ShardListener};
 pub use feed::ShardFeed;

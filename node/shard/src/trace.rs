@@ -209,6 +209,7 @@ impl<P: ShardListener> TracingListener<P> {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "it must pass on every call")]
 impl<P: ShardListener> ShardListener for TracingListener<P> {
     fn on_events(&self, events: &[ShardEvent]) {
         self.trace(events, || self.listener.on_events(events));
@@ -220,6 +221,10 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
 
     fn on_no_ops(&self, group: GroupId, ranges: &[crate::state::NoOpRange]) {
         self.listener.on_no_ops(group, ranges);
+    }
+
+    fn on_activity(&self, group: GroupId, changes: &[crate::state::ActivityChange]) {
+        self.listener.on_activity(group, changes);
     }
 
     fn on_resized(&self, group: GroupId, bytes: i64) {

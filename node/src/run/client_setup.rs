@@ -259,6 +259,7 @@ impl RunningNode {
         self.start_cleanup(&api_state);
         self.start_feed_tasks(&api_state);
         self.start_retention(&api_state);
+        self.start_deactivation(&api_state);
         self.start_presence(&context);
         progress::register_requests(&self.node);
         let drain_period = Arc::clone(&self.drain_period);
@@ -497,6 +498,17 @@ impl RunningNode {
             clock: Arc::clone(&self.clock),
         };
         self.spawn_background("retention", worker.run(self.stop.clone()));
+    }
+
+    /// Starts making the idle conversations dormant in the shards that this node leads.
+    fn start_deactivation(&mut self, context: &ApiState) {
+        let worker = workers::deactivation::DeactivationWorker {
+            shards: context.shards.clone(),
+            cluster: context.cluster.clone(),
+            clock: Arc::clone(&self.clock),
+            idle_time_per_member: self.node.inbox.idle_time_per_member,
+        };
+        self.spawn_background("deactivation", self.tasks.until_stopped(worker.run()));
     }
 
     /// Spawns a long-running task on the background runtime. Used for scans over users,

@@ -34,6 +34,7 @@
 //! * A cleanup pass is recorded only when it is complete.
 
 pub mod cleanup;
+pub mod deactivation;
 pub mod feed;
 pub mod push;
 pub mod retention;

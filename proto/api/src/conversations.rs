@@ -6,6 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use crate::messages::Message;
 use crate::retention::Retention;
 use crate::scalars::{ConversationId, Custom, DateTime, Name};
+use crate::users::Profile;
 
 /// Whether a conversation is between two users, in a group or in a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -73,6 +74,15 @@ pub struct Conversation {
     /// True if the count stopped at a limit, so that there may be more.
     #[serde(default)]
     pub unread_capped: bool,
+    /// How many of the counted unread messages mention the caller. Always 0 if encrypted.
+    #[serde(default)]
+    pub mentions: u64,
+    /// The users that a row shows, without their `custom` data: the other user of a direct
+    /// conversation, the sender of `lastMessage`, and up to four that it mentions. A user whose shard is
+    /// unavailable is missing.
+    #[serde(default)]
+    #[schema(max_items = 6)]
+    pub profiles: Vec<Profile>,
     /// True if the caller has pinned the conversation. It does not affect the order of the list.
     #[serde(default)]
     pub pinned: bool,
@@ -136,17 +146,31 @@ pub struct UnreadTotal {
     pub capped: bool,
 }
 
-/// Where a page of conversations starts.
-#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+/// Selects a page of conversations, or of their changes.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub struct ConversationCursorQuery {
+pub struct ConversationQuery {
     /// The `next_after` of the previous page.
     #[serde(default, deserialize_with = "crate::query::cursor")]
-    #[param(pattern = "^([0-9]{1,19}-[0-3][0-9a-f]{31})?$")]
+    #[param(pattern = "^[0-9A-Za-z_-]*$")]
     pub after: Option<String>,
+    /// The `token` of an earlier response. Selects the conversations that have changed since, in no
+    /// particular order. It cannot be combined with a filter.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    #[param(pattern = "^[0-9A-Za-z_-]*$")]
+    pub since: Option<String>,
+    /// Only the conversations that are pinned, or only those that are not.
+    #[serde(default, deserialize_with = "crate::query::optional_flag")]
+    pub pinned: Option<bool>,
+    /// Only the conversations that are archived, or only those that are not.
+    #[serde(default, deserialize_with = "crate::query::optional_flag")]
+    pub archived: Option<bool>,
+    /// Only the conversations that have unread messages, or only those that have none.
+    #[serde(default, deserialize_with = "crate::query::optional_flag")]
+    pub unread: Option<bool>,
 }
 
-/// A page of conversations, most recently active first.
+/// A page of conversations, most recently active first, or of their changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConversationPage {
     /// The conversations.
@@ -155,9 +179,21 @@ pub struct ConversationPage {
     /// Conversations that may be missing from this page because their shard is unavailable; absent
     /// if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 10000)]
     pub unavailable: Vec<UnavailableConversation>,
-    /// The `after` of the next page; null at the end.
-    #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}$", required)]
+    /// Present and true if a shard is unavailable, and its recently active conversations may be missing
+    /// although `unavailable` does not name them. The changes since `token` will include them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
+    /// With `since`: the conversations that the caller is no longer in. Otherwise empty.
+    #[serde(default)]
+    pub removed: Vec<ConversationId>,
+    /// The `after` of the next page; null at the end. With a filter, a page before the end may be short
+    /// or empty.
+    #[schema(pattern = "^[0-9A-Za-z_-]+$", required)]
     pub next_after: Option<String>,
+    /// The `since` that selects the later changes. Of a list's pages, keep the first one's; of pages of
+    /// changes, the last one's. With `consistency=local` it is already too old.
+    #[serde(default)]
+    #[schema(pattern = "^[0-9A-Za-z_-]+$", required)]
+    pub token: String,
 }

@@ -50,7 +50,7 @@ const _: () = {
     assert!(limits::MEMBERS_MAX == 1024 && limits::DEVICES_MAX == 10);
     assert!(limits::TEXT_BYTES_MAX == 65_536 && limits::MESSAGE_ID_BYTES_MAX == 128);
     assert!(limits::ATTACHMENTS_MAX == 32 && limits::URI_BYTES_MAX == 1024);
-    assert!(limits::MENTIONS_MAX == 64 && limits::CONVERSATIONS_MAX == 10_000);
+    assert!(limits::MENTIONS_MAX == 64);
     assert!(limits::REACTIONS_MAX == 256 && limits::REACTION_BYTES_MAX == 64);
     assert!(limits::EDITS_MAX + 1 + limits::REACTIONS_MAX == 321);
     assert!(limits::RETENTION_SECONDS_MAX == 316_224_000);

@@ -36,6 +36,15 @@ pub fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error
     text.parse().map_err(|_| D::Error::custom("must be true or false"))
 }
 
+/// Like [`flag`], for a parameter that may be absent. An empty value counts as absent.
+///
+/// # Errors
+/// If the value is neither `true` nor `false`.
+pub fn optional_flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
+    let parsed = cursor(deserializer)?.map(|text| text.parse()).transpose();
+    parsed.map_err(|_| D::Error::custom("must be true or false"))
+}
+
 /// Deserializes a page size. Text that is not a number becomes 0, so that it is reported like any
 /// other page size that is out of range.
 ///

@@ -57,8 +57,12 @@ pub struct StoredAvatar {
 #[into_params(parameter_in = Query)]
 pub struct FindUsersQuery {
     /// The start of a user id, or of words of a display name. 1 to 256 bytes; case is ignored.
+    /// Required unless there is an `id`.
     #[param(min_length = 1)]
-    pub query: String,
+    pub query: Option<String>,
+    /// In place of `query`: the users to read, each in a parameter of its own. Unknown ones are left out.
+    #[param(value_type = Option<Vec<Name>>, max_items = 100)]
+    pub id: Option<String>,
     /// The most users to return; defaults to 20.
     #[serde(default, deserialize_with = "crate::query::limit")]
     #[param(minimum = 1, maximum = 50)]
@@ -70,7 +74,7 @@ pub struct FindUsersQuery {
 #[serde(rename_all = "camelCase")]
 pub struct FoundUsers {
     /// The user whose id is the query, and then the others in ascending byte order of their ids.
-    #[schema(max_items = 50)]
+    #[schema(max_items = 100)]
     pub users: Vec<Profile>,
     /// The cluster setting `user_search`. If false, only a whole id is found.
     pub search_enabled: bool,

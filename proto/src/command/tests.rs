@@ -166,7 +166,13 @@ fn backend_command() -> impl Strategy<Value = UserCommand> {
         ),
         (device(), text(20), digest(), starts()).prop_map(
             |(device, name, refresh_digest, start_seqs)| {
-                UserCommand::MintSession { device, name, refresh_digest, start_seqs }
+                UserCommand::MintSession {
+                    device,
+                    name,
+                    refresh_digest,
+                    start_seqs,
+                    list_start: None,
+                }
             }
         ),
         of(text(60)).prop_map(|password_hash| UserCommand::SignOut { password_hash }),
@@ -194,6 +200,7 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
                     name,
                     refresh_digest: refresh,
                     start_seqs: starts,
+                    list_start: None,
                 }
             }
         ),
@@ -204,7 +211,12 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
         }),
         device().prop_map(|device| UserCommand::EndSession { device }),
         (conversation(), list_target(), seq()).prop_map(|(conversation, to, at)| {
-            UserCommand::AddToList { conversation, to, joined: ChangeNumber(at.0) }
+            UserCommand::AddToList {
+                conversation,
+                to,
+                joined: ChangeNumber(at.0),
+                is_unsolicited: false,
+            }
         }),
         (conversation(), seq()).prop_map(|(conversation, left)| UserCommand::RemoveFromList {
             conversation,
@@ -235,6 +247,7 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
                     name,
                     issued_at,
                     start_seqs: starts,
+                    list_start: None,
                 }
             }
         ),

@@ -1,11 +1,11 @@
-//! Encoding of commands for member histories.
+//! Encoding of commands for users.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    AddressDigest, ChangeNumber, ConversationId, DeviceId, PushCommand, Seq, Timestamp,
-    UserCommand, UserId,
+    AddressDigest, ChangeNumber, ConversationId, DeviceId, PushCommand, Seq, SummaryUpdate,
+    Timestamp, UserCommand, UserId,
 };
 use prost::Message as _;
 
@@ -41,12 +41,13 @@ fn to_wire(command: &UserCommand) -> Wire {
             })
         }
         UserCommand::CreateSuspended => Wire::CreateSuspended(crate::frames::Empty {}),
-        UserCommand::MintSession { device, name, refresh_digest, start_seqs } => {
+        UserCommand::MintSession { device, name, refresh_digest, start_seqs, list_start } => {
             Wire::MintSession(log::MintSession {
                 device: device.0,
                 device_name: name.clone(),
                 refresh_digest: Bytes::copy_from_slice(&refresh_digest.0),
                 starts: starts_to_wire(start_seqs),
+                list_start: list_start.as_ref().map(row::list_start_to_wire),
             })
         }
         UserCommand::SignOut { password_hash } => {
@@ -61,6 +62,7 @@ fn to_wire(command: &UserCommand) -> Wire {
             name,
             refresh_digest: refresh,
             start_seqs: starts,
+            list_start,
         } => Wire::OpenSession(log::OpenSession {
             password_hash: password_hash.clone(),
             address_digest: address.0,
@@ -68,6 +70,7 @@ fn to_wire(command: &UserCommand) -> Wire {
             device_name: name.clone(),
             refresh_digest: Bytes::copy_from_slice(&refresh.0),
             starts: starts_to_wire(starts),
+            list_start: list_start.as_ref().map(row::list_start_to_wire),
         }),
         UserCommand::RefreshSession { device, old, new } => {
             Wire::RefreshSession(log::RefreshSession {
@@ -79,11 +82,15 @@ fn to_wire(command: &UserCommand) -> Wire {
         UserCommand::EndSession { device } => {
             Wire::EndSession(log::EndSession { device: device.0 })
         }
-        UserCommand::AddToList { conversation, to, joined } => {
+        UserCommand::AddToList { conversation, to, joined, is_unsolicited } => {
             let (peer, group) = convert::list_target_fields(to);
             let conversation = convert::conversation_bytes(*conversation);
             let joined = joined.0;
-            Wire::AddToList(log::AddToList { conversation, peer, group, joined })
+            let is_unsolicited = *is_unsolicited;
+            Wire::AddToList(log::AddToList { conversation, peer, group, joined, is_unsolicited })
+        }
+        UserCommand::UpdateSummary { conversation, update } => {
+            Wire::UpdateSummary(summary_update_to_wire(*conversation, update))
         }
         UserCommand::RemoveFromList { conversation, left } => {
             let conversation = convert::conversation_bytes(*conversation);
@@ -100,6 +107,9 @@ fn to_wire(command: &UserCommand) -> Wire {
                 is_archive: *flag == chat::ListFlag::Archived,
                 on: *on,
             })
+        }
+        UserCommand::DiscardSummary { conversation } => {
+            Wire::DiscardSummary(convert::conversation_bytes(*conversation))
         }
         UserCommand::RecordParticipation { conversation } => {
             Wire::RecordParticipation(convert::conversation_bytes(*conversation))
@@ -138,6 +148,7 @@ fn to_wire(command: &UserCommand) -> Wire {
             name,
             issued_at,
             start_seqs: starts,
+            list_start,
         } => Wire::AdmitDevice(log::AdmitDevice {
             issuer: issuer.clone(),
             is_application: *is_application,
@@ -145,6 +156,7 @@ fn to_wire(command: &UserCommand) -> Wire {
             device_name: name.clone(),
             issued_at_ms: issued_at.0,
             starts: starts_to_wire(starts),
+            list_start: list_start.as_ref().map(row::list_start_to_wire),
         }),
         UserCommand::SetKeyPackage { device, key_package } => {
             let key_package = Bytes::copy_from_slice(key_package);
@@ -190,7 +202,9 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             conversation: convert::conversation("add_to_list.conversation", &add.conversation)?,
             to: convert::list_target("add_to_list.to", &add.peer, &add.group)?,
             joined: ChangeNumber(add.joined),
+            is_unsolicited: add.is_unsolicited,
         },
+        Wire::UpdateSummary(update) => summary_update_from_wire(&update)?,
         Wire::RemoveFromList(remove) => UserCommand::RemoveFromList {
             conversation: convert::conversation(
                 "remove_from_list.conversation",
@@ -207,6 +221,9 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             conversation: convert::conversation("set_list_flag.conversation", &set.conversation)?,
             flag: if set.is_archive { chat::ListFlag::Archived } else { chat::ListFlag::Pinned },
             on: set.on,
+        },
+        Wire::DiscardSummary(id) => UserCommand::DiscardSummary {
+            conversation: convert::conversation("discard_summary", &id)?,
         },
         Wire::RecordParticipation(id) => UserCommand::RecordParticipation {
             conversation: convert::conversation("record_participation", &id)?,
@@ -235,6 +252,7 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             device: convert::device("admit_device.device", admit.device)?,
             issued_at: Timestamp(admit.issued_at_ms),
             start_seqs: starts_from_wire("admit_device.starts", &admit.starts)?,
+            list_start: admit.list_start.as_ref().map(row::list_start_from_wire).transpose()?,
             name: admit.device_name,
             issuer: admit.issuer,
             is_application: admit.is_application,
@@ -280,6 +298,7 @@ fn open_session_from_wire(open: log::OpenSession) -> Result<UserCommand, DecodeE
         device: convert::device("open_session.device", open.device)?,
         refresh_digest: convert::digest("open_session.refresh_digest", &open.refresh_digest)?,
         start_seqs: starts_from_wire("open_session.starts", &open.starts)?,
+        list_start: open.list_start.as_ref().map(row::list_start_from_wire).transpose()?,
         name: open.device_name,
         password_hash: open.password_hash,
         address: AddressDigest(open.address_digest),
@@ -298,8 +317,44 @@ fn mint_session_from_wire(mint: log::MintSession) -> Result<UserCommand, DecodeE
         device: convert::device("mint_session.device", mint.device)?,
         refresh_digest: convert::digest("mint_session.refresh_digest", &mint.refresh_digest)?,
         start_seqs: starts_from_wire("mint_session.starts", &mint.starts)?,
+        list_start: mint.list_start.as_ref().map(row::list_start_from_wire).transpose()?,
         name: mint.device_name,
     })
+}
+
+fn summary_update_to_wire(id: ConversationId, update: &SummaryUpdate) -> log::UpdateSummary {
+    let cursors = update.cursors.iter().map(|(device, (delivered, change))| log::DeviceCursor {
+        device: device.0,
+        delivered: delivered.0,
+        change: change.0,
+    });
+    log::UpdateSummary {
+        conversation: convert::conversation_bytes(id),
+        summary: Some(update.summary.into()),
+        joined: update.joined.0,
+        skipped: update.skipped.0,
+        last_change: update.last_change.0,
+        last_change_after: update.last_change_after.0,
+        cursors: cursors.collect(),
+    }
+}
+
+fn summary_update_from_wire(wire: &log::UpdateSummary) -> Result<UserCommand, DecodeError> {
+    let cursor = |cursor: &log::DeviceCursor| {
+        let device = convert::device("update_summary.cursors", cursor.device)?;
+        Ok((device, (Seq(cursor.delivered), ChangeNumber(cursor.change))))
+    };
+    let summary = wire.summary.ok_or_else(|| DecodeError::missing("update_summary.summary"))?;
+    let update = SummaryUpdate {
+        summary: summary.into(),
+        joined: ChangeNumber(wire.joined),
+        skipped: Seq(wire.skipped),
+        last_change: ChangeNumber(wire.last_change),
+        last_change_after: Seq(wire.last_change_after),
+        cursors: wire.cursors.iter().map(cursor).collect::<Result<_, DecodeError>>()?,
+    };
+    let conversation = convert::conversation("update_summary.conversation", &wire.conversation)?;
+    Ok(UserCommand::UpdateSummary { conversation, update })
 }
 
 fn starts_to_wire(starts: &BTreeMap<ConversationId, Seq>) -> Vec<log::DeviceStart> {

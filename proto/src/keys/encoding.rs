@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use chat::{
-    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, MessageIdHash,
-    PushAddress, PushId, Seq, UserId,
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, ListIndex, ListVersion,
+    MessageId, MessageIdHash, PushAddress, PushId, Seq, Timestamp, UserId,
 };
 use cluster_config::GroupId;
 
@@ -242,12 +242,16 @@ fields! {
     MessageIdHash => Self, Encoding::Fixed(10), |hash| hash.0, |raw| Self(raw.bytes.try_into()?);
     EditableField => Self, Encoding::Fixed(1), |field| [*field as u8],
         |raw| Self::ALL.into_iter().find(|it| raw.bytes == [*it as u8]).ok_or("unknown field")?;
+    ListIndex => Self, Encoding::Fixed(1), |index| [*index as u8],
+        |raw| Self::ALL.into_iter().find(|it| raw.bytes == [*it as u8]).ok_or("unknown index")?;
     &BackupEntryId => BackupEntryId, Encoding::Trailing,
         |id| id.as_str(), |raw| BackupEntryId::parse(str::from_utf8(raw.bytes)?)?;
     &[u8] => Vec<u8>, Encoding::Trailing, |bytes| *bytes, |raw| raw.bytes.to_vec();
     u64 => Self, Encoding::Fixed(8), |n| n.to_be_bytes(), |raw| raw.u64()?;
     Seq => Self, Encoding::Fixed(8), |n| n.0.to_be_bytes(), |raw| Self(raw.u64()?);
     ChangeNumber => Self, Encoding::Fixed(8), |n| n.0.to_be_bytes(), |raw| Self(raw.u64()?);
+    Timestamp => Self, Encoding::Fixed(8), |n| n.0.to_be_bytes(), |raw| Self(raw.u64()?);
+    ListVersion => Self, Encoding::Fixed(8), |n| n.0.to_be_bytes(), |raw| Self(raw.u64()?);
     DeviceId => Self, Encoding::Fixed(8), |id| id.0.to_be_bytes(), |raw| Self(raw.u64()?);
     PushId => Self, Encoding::Fixed(8), |id| id.0.to_be_bytes(), |raw| Self(raw.u64()?);
     GroupId => Self, Encoding::Fixed(4),

@@ -3,12 +3,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use chat::{AssetId, ChangeNumber, ConversationId, MessageIdHash, Seq, UserId};
+use chat::{
+    AssetId, ChangeNumber, ConversationId, DeviceId, ListIndex, MessageIdHash, Seq, UserId,
+};
 use cluster_config::GroupId;
 
 use super::encoding::KeyBuilder;
 use super::macros::prefix_ranges;
-use super::{Kind, RESERVED, attachment, change, message, patch};
+use super::{Kind, RESERVED, attachment, change, list_head, message, patch};
 
 prefix_ranges! {
     /// Returns the key range of a conversation's members, sorted by user id.
@@ -26,6 +28,12 @@ prefix_ranges! {
     device_range = Device(user: &UserId);
     /// Returns the key range of a user's conversation list, sorted by conversation.
     list_entry_range = ListEntry(user: &UserId);
+    /// Returns the key range of one index of a user's list, least recently active first.
+    list_index_range = ListIndex(user: &UserId, index: ListIndex);
+    /// Returns the key range of the changes of a user's list, oldest first.
+    list_change_range = ListChange(user: &UserId);
+    /// Returns the key range of a device's backlog, sorted by conversation.
+    device_backlog_range = DeviceBacklog(user: &UserId, device: DeviceId);
     /// Returns the key range of a user's block list, sorted by user id.
     block_list_range = BlockListEntry(user: &UserId);
     /// Returns the key range of a user's former conversations, sorted by conversation.
@@ -97,6 +105,18 @@ pub fn patch_range(conversation: ConversationId, from: Seq, to: Seq) -> Range<By
 /// registrations.
 pub fn user_range(user: &UserId) -> Range<Bytes> {
     KeyBuilder::new(Kind::User).field_without_suffix(user).prefix_range()
+}
+
+/// Returns the parts of [`user_range`] before and after the entries of the conversation list and their
+/// indexes, which are unbounded.
+pub fn user_state_ranges(user: &UserId) -> [Range<Bytes>; 2] {
+    let all = user_range(user);
+    [all.start..list_entry_range(user).start, list_head(user)..all.end]
+}
+
+/// Returns the key range of a slot's active conversations.
+pub fn activity_range(slot: u16) -> Range<Bytes> {
+    KeyBuilder::new(Kind::Activity).in_slot(slot).prefix_range()
 }
 
 /// Returns the key range of the rows of those users in `slot` whose id is `from` or sorts after it.

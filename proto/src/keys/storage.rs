@@ -33,7 +33,10 @@ pub fn partition_len(key: &[u8]) -> usize {
 /// Returns the length of the prefix that is common to a conversation's state, messages, message ids
 /// or changes, or to a user's state. The result for a key must never change.
 pub fn prefix_len(key: &[u8]) -> Option<usize> {
-    if has_kind_byte(key, &[Kind::Message, Kind::MessageRef, Kind::Head, Kind::Change]) {
+    if has_kind_byte(
+        key,
+        &[Kind::Message, Kind::MessageRef, Kind::Head, Kind::Change, Kind::UnreadBlock],
+    ) {
         return Some(CONVERSATION_PREFIX_BYTES);
     }
     let user = key.get(SLOT_BYTES + 1..).filter(|_| has_kind_byte(key, &[Kind::User]))?;
@@ -71,6 +74,11 @@ pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
             | Key::Usage(..)
             | Key::ChannelMember(..)
             | Key::ChannelUsage(..)
+            | Key::Activity(_)
+            | Key::ListIndex(..)
+            | Key::ListChange(..)
+            | Key::DeviceBacklog(..)
+            | Key::ListHead(_)
             | Key::ChainCheckpoint(_)
             | Key::MessageRef(..)
             | Key::Attachment(..)
@@ -86,6 +94,7 @@ pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
             | Key::Scrub,
         ) => false,
         Ok(Key::ListEntry(..)) => new.is_none(),
+        Ok(Key::UnreadBlock(..)) => !new.is_some_and(|new| new.starts_with(old)),
         Ok(Key::MessagePatch(..)) => loses_a_reaction(old, new.unwrap_or_default()),
         Ok(Key::Head(_)) => differs_in(old, new, |head: rows::Head| head.kind),
         Ok(Key::Device(..)) => differs_in(old, new, |device: rows::Device| device.name),

@@ -89,6 +89,8 @@ fn device() -> impl Strategy<Value = Device> {
             created_at,
             refresh_digest: refresh,
             start_seqs: starts,
+            list_start: None,
+            list_version: chat::ListVersion(0),
             key_package,
             tokens_revoked_at,
         },
@@ -177,7 +179,8 @@ proptest! {
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));
-        let entry = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0), muted: joined.0 % 2 == 1, pinned: joined.0 % 3 == 1, archived: joined.0 % 5 == 1 };
+        let new = ConversationListEntry::new(to, created_at, ChangeNumber(joined.0));
+        let entry = ConversationListEntry { muted: joined.0 % 2 == 1, pinned: joined.0 % 3 == 1, archived: joined.0 % 5 == 1, notified: joined, ..new };
         prop_assert_eq!(decode_list_entry(&encode_list_entry(&entry)), Ok(entry));
     }
 

@@ -1,16 +1,16 @@
-//! Encoding of the values stored for a user: the account, the settings, one row per device, and one
-//! row per entry of the user's conversation list.
+//! Encoding of the values stored for a user: the account, the settings, and one row per device.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AccountState, AddressDigest, ChangeNumber, Cleanup, ConversationListEntry,
-    Device, DeviceId, NameClaim, Seq, Timestamp, User,
+    AccountOrigin, AccountState, AddressDigest, Cleanup, Device, DeviceId, ListVersion, NameClaim,
+    Seq, Timestamp, User,
 };
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::{list_start_from_wire, list_start_to_wire};
 use crate::{DecodeError, convert, rows};
 
 /// A user's account row: the member history without its devices and conversation list, which have
@@ -198,6 +198,8 @@ pub fn encode_device(device: &Device) -> Bytes {
         starts: starts.collect(),
         key_package: Bytes::copy_from_slice(&device.key_package),
         tokens_revoked_at_ms: device.tokens_revoked_at.0,
+        list_start: device.list_start.as_ref().map(list_start_to_wire),
+        list_version: device.list_version.0,
     };
     row.encode_to_vec().into()
 }
@@ -215,39 +217,12 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
     Ok(Device {
         refresh_digest: convert::digest("device.refresh_digest", &row.refresh_digest)?,
         start_seqs: row.starts.iter().map(start).collect::<Result<_, DecodeError>>()?,
+        list_start: row.list_start.as_ref().map(list_start_from_wire).transpose()?,
+        list_version: ListVersion(row.list_version),
         name: row.name,
         created_at: Timestamp(row.created_at_ms),
         key_package: row.key_package.into(),
         tokens_revoked_at: Timestamp(row.tokens_revoked_at_ms),
-    })
-}
-
-/// Encodes an entry of a user's conversation list.
-pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
-    let (peer, group) = convert::list_target_fields(&entry.to);
-    let linked_at_ms = entry.at.0;
-    let joined = entry.joined.0;
-    let ConversationListEntry { muted, pinned, archived, .. } = *entry;
-    rows::ConversationListEntry { peer, group, linked_at_ms, joined, muted, pinned, archived }
-        .encode_to_vec()
-        .into()
-}
-
-/// Decodes an entry of a user's conversation list.
-///
-/// # Errors
-/// [`DecodeError`] naming the invalid field.
-pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeError> {
-    let row =
-        rows::ConversationListEntry::decode(bytes).map_err(DecodeError::for_field("list_entry"))?;
-    let to = convert::list_target("list_entry.to", &row.peer, &row.group)?;
-    Ok(ConversationListEntry {
-        to,
-        at: Timestamp(row.linked_at_ms),
-        joined: ChangeNumber(row.joined),
-        muted: row.muted,
-        pinned: row.pinned,
-        archived: row.archived,
     })
 }
 

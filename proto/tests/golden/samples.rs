@@ -194,6 +194,22 @@ fn message() -> Message {
     }
 }
 
+fn entry_summary() -> chat::EntrySummary {
+    chat::EntrySummary {
+        round: 41,
+        position_sum: 900,
+        last_at: message().at,
+        last_seq: Seq(300),
+        delivered: Seq(299),
+        unseen: Seq(298),
+        unread: chat::Unread { count: 3, is_capped: true },
+    }
+}
+
+fn list_start() -> chat::ListStart {
+    chat::ListStart { is_only_device: true, deferred_slots: vec![0..8, 512..1024] }
+}
+
 fn event_webhook() -> chat::Webhook {
     chat::Webhook {
         url: "https://example.com/".to_owned(),

@@ -66,6 +66,11 @@ async fn thread_is_listed_with_its_count_and_an_edit_changes_what_it_names() {
     let rest = ann.messages(&format!("/v1/messages/{root}/replies?after_id={}", replies[0])).await;
     assert_eq!(Vec::from_iter(rest.iter().map(|it| &it["messageText"])), ["three"]);
 
+    let nested = bob.send_to_group("team", "nested", json!({ "threadId": replies[2] })).await;
+    let rest = ann.messages(&format!("/v1/messages/{root}/replies?after_id={}", replies[2])).await;
+    assert_eq!(json!([rest[0]["canonicalId"], rest[0]["threadId"]]), json!([nested, root]));
+    bob.ok(&format!("DELETE /v1/messages/{nested}"), json!({})).await;
+
     let edit = async |body: Value| ann.call(&format!("PATCH /v1/messages/{root}"), body).await;
     let shown = async || {
         let message = bob.messages("/messages/team").await.remove(0);

@@ -36,6 +36,7 @@ mod import;
 mod inbox;
 mod issuers;
 mod key_backup;
+mod large_inbox;
 mod limits;
 mod messages;
 mod moderation;

@@ -72,6 +72,10 @@ pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("history_omits_edits", &["changes: undone:"]),
     ("change_repeated", &["changes: doubled-change"]),
     ("offline_changes_skipped", &["changes: undelivered-change"]),
+    ("backlog_not_listed", &["delivery: unseen"]),
+    ("active_index_not_loaded", &["delivery: unseen", "list: "]),
+    ("deactivation_not_cancelled", &["delivery: unseen", "list: "]),
+    ("list_token_skips_changes", &["list: missed-change"]),
 ];
 
 /// Signature of two replicas with different rows at the same applied index.

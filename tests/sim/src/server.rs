@@ -197,6 +197,7 @@ impl Server {
             mailboxes: self.settings.mailboxes,
             remote_events_retention: self.settings.remote_events_retention,
             digest_schedule: DIGEST_SCHEDULE,
+            inbox: self.settings.inbox.unwrap_or_default(),
         };
         let host = EmbeddedNode::open(self.config(), environment, CancellationToken::new())
             .expect("the generated settings are valid");

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chat::{ConversationId, UserId};
-use node::MailboxConfig;
+use node::{InboxConfig, MailboxConfig};
 use raft::NodeId;
 
 use crate::device::user_name;
@@ -97,6 +97,8 @@ pub(crate) struct Settings {
     pub(crate) has_channel: bool,
     /// How long replicas keep events for the remote event stream; `None` for the default.
     pub(crate) remote_events_retention: Option<Duration>,
+    /// When lists rely on summaries, in runs whose lists are followed; `None` for the default.
+    pub(crate) inbox: Option<InboxConfig>,
     /// What is played after the final read.
     pub(crate) episodes: &'static [Episode],
     /// The length of the fault phase.
@@ -106,6 +108,16 @@ pub(crate) struct Settings {
 
 fn mailboxes(hints_max: usize, missed_every: Option<u64>) -> Option<MailboxConfig> {
     Some(MailboxConfig { hints_max, drop_every: missed_every })
+}
+
+/// Draws limits under which a user's few conversations make a long list, and become dormant during a
+/// run. Without an idle time, every deactivation races with messages.
+fn draw_inbox(seed: u64) -> InboxConfig {
+    let mut rng = SeededRng::new(seed, "inbox");
+    InboxConfig {
+        short_list_max: *rng.pick(&[0, 0, 0, 2]),
+        idle_time_per_member: Duration::from_millis(*rng.pick(&[0, 0, 50, 400])),
+    }
 }
 
 /// Returns the episodes of a seed that runs with partial replication, as 3 in 13 do. The remainders
@@ -191,6 +203,7 @@ impl Settings {
             // One remainder with partial replication, and one without.
             has_channel: matches!(plan.seed % 13, 10 | 11),
             remote_events_retention: None,
+            inbox: (plan.seed % 3 == 2).then(|| draw_inbox(plan.seed)),
             episodes: if plan.seed % 13 < 3 { &[Episode::PartialFailure] } else { &[] },
             fault_phase: rng.between(5, 14) * SECOND,
             faults: Vec::new(),

@@ -13,6 +13,7 @@ mod epochs;
 mod feed;
 mod final_queries;
 mod final_read;
+mod lists;
 mod monitor;
 mod nemesis;
 mod operator;
@@ -84,6 +85,7 @@ pub(crate) struct World {
     monitor: InvariantMonitor,
     operator: operator::Operator,
     feed: feed::FeedClient,
+    lists: lists::ListFollowers,
     pub(crate) notes: Vec<String>,
     pub(crate) faults_applied: u64,
     /// When a replica was last seen lagging, or a shard moving.
@@ -110,6 +112,7 @@ impl World {
             monitor: InvariantMonitor::default(),
             operator: operator::Operator::default(),
             feed: feed::FeedClient::default(),
+            lists: lists::ListFollowers::default(),
             servers,
             devices,
             probes: Vec::new(),
@@ -296,6 +299,7 @@ impl World {
         if done {
             self.finish_channel();
             self.finish_feed();
+            self.finish_lists();
             self.run_final_queries();
         }
         if self.settings.is_partially_replicated() {
@@ -390,6 +394,7 @@ impl World {
         self.sdk_clients.iter_mut().for_each(SdkClient::tick);
         self.drive_channel();
         self.poll_feed();
+        self.poll_lists();
         if !self.workload_active && !self.replicas_are_settled() {
             self.last_lag_at = self.now;
         }

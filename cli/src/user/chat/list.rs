@@ -199,7 +199,10 @@ mod tests {
         ConversationPage {
             conversations: conversations.iter().map(complete).collect(),
             unavailable: Vec::new(),
+            incomplete: false,
+            removed: Vec::new(),
             next_after: None,
+            token: String::new(),
         }
     }
 

@@ -37,6 +37,8 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
         | ServerFrame::Presence(_)
         | ServerFrame::Resume(_)
         | ServerFrame::Left(_)
+        | ServerFrame::Heads(_)
+        | ServerFrame::ListChanged(_)
         | ServerFrame::Nodes(_)
         | ServerFrame::Partial(_)
         | ServerFrame::NewGroup(_) => None,

@@ -37,6 +37,7 @@ impl Core {
             resume,
             nodes: self.discover_nodes,
             background: false,
+            heads: false,
         };
         self.write(id, ClientFrame::Hello(hello));
     }
@@ -153,6 +154,7 @@ impl Core {
                     self.start_history_check();
                 }
             }
+            ServerFrame::Heads(_) | ServerFrame::ListChanged(_) => {}
             ServerFrame::Nodes(nodes) => {
                 self.resolve_addresses(nodes.addresses, AddressSource::NodeList)
             }

@@ -1,7 +1,6 @@
 //! Streams everything that is stored about one user as JSON lines. It holds one page of messages at
 //! a time, and reads no further until the client has taken it.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
@@ -93,11 +92,11 @@ impl Export {
         let state = Arc::clone(&self.state);
         let user = self.user.clone();
         Box::pin(self.write_account(account)).await?;
-        let list = BTreeMap::from_iter(state.shards.list_entries(&user).await?);
         let mut ids = pin!(history::conversations_ever_joined(&state.shards, &user));
         while let Some(id) = ids.try_next().await? {
             if let Some(participation) = Participation::read(&state.shards, id, &user).await? {
-                self.write(line(&membership(id, &participation.view, list.get(&id), &user)))
+                let entry = state.shards.list_entry(&user, id).await?;
+                self.write(line(&membership(id, &participation.view, entry.as_ref(), &user)))
                     .await?;
                 self.write_messages(id, participation).await?;
                 self.write_changes(id).await?;

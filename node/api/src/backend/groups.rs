@@ -181,7 +181,6 @@ pub(crate) async fn add_members(
     }
     // The shard knows whether this is a channel, and applies its lower limit.
     let members = state.parse_members(&request.members, false).await?;
-    state.lists.check_group_list_capacity(id, &by, &members).await?;
     let users = Vec::from_iter(members.clone());
     let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
     let command = Command::AddMembers { by, members: members.clone(), passive: false };
@@ -190,7 +189,7 @@ pub(crate) async fn add_members(
     {
         return Err(state.name_refused_member(problem, id, &users).await.into());
     }
-    state.lists.add_group_to_lists(&group, &members).await;
+    state.lists.add_group_to_lists(&group, &members, &[].into()).await;
     Ok(Json(group_ids(&group, id)))
 }
 

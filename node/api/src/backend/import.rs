@@ -217,8 +217,6 @@ impl<'a> Import<'a> {
         let members =
             state.parse_members(&members, channel).await.map_err(|it| it.with_field("members"))?;
         state.check_application_members(members.clone()).await?;
-        let capacity = state.lists.check_group_list_capacity(id, &owner, &members).await;
-        capacity.map_err(|problem| problem.with_field("members"))?;
         state.authenticator.names.reserve(&ids[0]).await?;
         let command = Command::CreateGroup {
             group: group.clone(),
@@ -238,7 +236,7 @@ impl<'a> Import<'a> {
             return Err(Problem::new(ProblemCode::UnknownOutcome, detail));
         }
         require_accepted(&proposed.outcome)?;
-        state.lists.add_group_to_lists(&group, &members).await;
+        state.lists.add_group_to_lists(&group, &members, &[].into()).await;
         self.counts.groups += 1;
         Ok(())
     }

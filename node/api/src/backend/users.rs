@@ -21,6 +21,7 @@ use chat::{
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
+use shard::read::conversation_lists::DeviceStarts;
 use shard::read::history::batch::read_keys;
 use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 use shard::state::ShardReader;
@@ -342,9 +343,14 @@ pub(crate) async fn mint_session(
     let user = state.existing_user(&user).await?;
     let device = state.generate_device_id();
     let refresh = RefreshToken::generate(&*state.entropy, Identity { user: user.clone(), device });
-    let start_seqs = state.lists.initial_cursors(&user).await?;
-    let command =
-        UserCommand::MintSession { device, name, refresh_digest: refresh.digest(), start_seqs };
+    let DeviceStarts { start_seqs, list_start } = state.lists.device_starts(&user).await?;
+    let command = UserCommand::MintSession {
+        device,
+        name,
+        refresh_digest: refresh.digest(),
+        start_seqs,
+        list_start,
+    };
     state.administer(&backend, "open a session for user", &user, &command).await?;
     Ok((StatusCode::CREATED, Json(state.session_tokens(&refresh)?)))
 }

@@ -51,6 +51,8 @@ fn server_frames() -> Vec<FrameSpec> {
         FrameSpec::of::<server::PartialFrame>("partial"),
         FrameSpec::of::<server::ReadFrame>("read"),
         FrameSpec::of::<server::ChannelsFrame>("channels"),
+        FrameSpec::of::<server::HeadsFrame>("heads"),
+        FrameSpec::of::<server::ListChangedFrame>("listChanged"),
         FrameSpec::of::<server::PresenceFrame>("presence"),
         FrameSpec::of::<server::ErrorFrame>("error"),
         FrameSpec::of::<server::GoAwayFrame>("goAway"),

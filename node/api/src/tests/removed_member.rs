@@ -26,6 +26,11 @@ async fn response_contains_nothing_after_concurrent_removal() {
             send_json(&state, "GET", &path, Some(&token(&state, &bob)), Value::Null).await;
         let body = response.body.to_string();
         assert_eq!(response.status, StatusCode::OK, "{path}: {body}");
-        assert!(body.contains("hello") && !body.contains("secret"), "{path}: {body}");
+        // The list reads the membership again for its page, and then leaves the group out.
+        let is_left_out = response.body["conversations"] == json!([]);
+        assert!(
+            (is_left_out || body.contains("hello")) && !body.contains("secret"),
+            "{path}: {body}"
+        );
     }
 }

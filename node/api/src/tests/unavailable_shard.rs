@@ -101,7 +101,8 @@ async fn sign_in_defers_only_the_start_that_no_replica_can_supply() {
         OUTAGES.into_iter().zip([chat::Seq(1), chat::Device::START_AT_SIGN_IN])
     {
         let (_fake, state, _) = during(outage);
-        let starts = state.lists.initial_cursors(&user("alice")).await.expect("her shard works");
+        let starts = state.lists.device_starts(&user("alice")).await.expect("her shard works");
+        let starts = starts.start_seqs;
         assert_eq!(starts[&with_alice("bob")], chat::Seq(1));
         assert_eq!(starts[&with_alice("carol")], expected, "{outage:?}");
     }

@@ -130,13 +130,15 @@ pub(crate) async fn login(
     }
     let identity = Identity { user, device: state.generate_device_id() };
     let refresh = RefreshToken::generate(&*state.entropy, identity.clone());
+    let starts = state.lists.device_starts(&identity.user).await?;
     let command = UserCommand::OpenSession {
         password_hash: stored_hash.unwrap_or_default(),
         address: digest,
         device: identity.device,
         name: device_name,
         refresh_digest: refresh.digest(),
-        start_seqs: state.lists.initial_cursors(&identity.user).await?,
+        start_seqs: starts.start_seqs,
+        list_start: starts.list_start,
     };
     match state.propose_to_user(&identity.user, &command).await?.outcome {
         // The password was changed, or the account deleted, after this sign-in verified it.

@@ -1,59 +1,185 @@
 //! The inbox: a user's conversations, most recently active first, and their unread total.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_types::conversations::{self as api, ConversationCursorQuery, ConversationPage};
+use api_types::conversations::{self as api, ConversationPage, ConversationQuery};
 use api_types::reads::{ConsistencyQuery, LimitQuery};
+use api_types::scalars;
+use api_types::users::Profile;
 use axum::Json;
 use axum::extract::State;
-use chat::{ConversationKind, ListTarget, Timestamp, UserId};
-use proto::{Destination, Problem};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use chat::{ConversationId, ConversationKind, EntryFlags, ListTarget, Timestamp, UserId};
+use proto::{Destination, Problem, ProblemCode};
 use shard::read::conversation_lists::{
-    ConversationSummary, LastMessage, ListEntry, SortKey, UnreadTotal, unread_total,
+    ConversationSummary, LastMessage, ListEntry, ListFilter, ListToken, PageRequest, SortKey,
+    TokenOwner, unread_total,
 };
-use shard::read::history::{Consistency, CountFor};
+use shard::read::history::Consistency;
+use shard::read::history::batch::read_available;
 use shard::read::query::Recency;
 
 use super::messages::{parse_consistency, parse_limit};
+use super::users::ReadAccounts;
 use crate::ApiState;
 use crate::caller::Caller;
-use crate::extract::{ApiQuery, invalid_field};
-use crate::problems::ApiError;
+use crate::extract::{ApiQuery, PathParam, invalid_field};
+use crate::problems::{self, ApiError};
+
+/// How many users that the last message mentions an entry has the profile of: about a line of preview.
+const MENTIONED_PROFILES_MAX: usize = 4;
 
 /// List your conversations.
+///
+/// A page costs the same however many there are. Keep its `token`, and later ask with `since` for what
+/// has changed: a conversation may then be reported twice, but is never missed.
 #[utoipa::path(
     get,
     path = "/v1/conversations",
     operation_id = "listConversations",
     tag = "Conversations",
-    params(LimitQuery, ConversationCursorQuery, ConsistencyQuery),
+    params(LimitQuery, ConversationQuery, ConsistencyQuery),
     responses(
         (
             status = 200,
-            description = "A page of conversations, most recently active first.",
+            description = "A page of conversations, most recently active first, or of changes.",
             body = ConversationPage,
         ),
     ),
-    extensions(("x-problem-codes" = json!(["limit_out_of_range"]))),
+    extensions(("x-problem-codes" = json!(["limit_out_of_range", "cursor_expired"]))),
 )]
 pub(crate) async fn list(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     ApiQuery(limit): ApiQuery<LimitQuery>,
-    ApiQuery(cursor): ApiQuery<ConversationCursorQuery>,
+    ApiQuery(query): ApiQuery<ConversationQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<ConversationPage>, ApiError> {
+    let user = &caller.user;
     let limit = parse_limit(&limit)? as usize;
-    let after = cursor.after.as_deref().map(parse_cursor).transpose()?;
-    let page = state.lists.page(&caller.user, after, limit, parse_recency(&consistency)).await?;
-    let mut conversations = Vec::with_capacity(page.entries.len());
-    for (summary, entry) in page.entries {
-        conversations.push(list_entry(&caller.user, summary, &entry));
-        tokio::task::yield_now().await;
-    }
+    let ConversationQuery { after, since, pinned, archived, unread } = query;
+    let filter = ListFilter { pinned, archived, unread };
+    let config = state.cluster.config();
+    let owner = TokenOwner::new(config.cluster.as_str(), config.history_epoch, user);
+    let page = match since {
+        Some(_) if filter != ListFilter::default() => {
+            return Err(invalid_field("since", "cannot be combined with a filter").into());
+        }
+        Some(since) => {
+            // A page of changes has its own token as `next_after`.
+            let since =
+                after.map_or(parse_token("since", &since), |it| parse_token("after", &it))?;
+            state.lists.changes(user, owner, &since, limit).await?
+        }
+        None => {
+            let after = after.as_deref().map(parse_cursor).transpose()?;
+            let recency = parse_recency(&consistency);
+            state.lists.page(user, owner, PageRequest { filter, after, limit, recency }).await?
+        }
+    };
+    let token = BASE64.encode(page.token.to_bytes());
     let next_after = page.next_after.map(|(at, id)| format!("{at}-{id}"));
-    let unavailable = page.unavailable.iter().map(unavailable_entry).collect();
-    Ok(Json(ConversationPage { conversations, unavailable, next_after }))
+    let entries = page.entries.into_iter().map(|(summary, entry)| {
+        let ListEntry { id: conversation, pinned, archived, muted, .. } = entry;
+        (summary, EntryFlags { conversation, pinned, archived, muted })
+    });
+    Ok(Json(ConversationPage {
+        conversations: state.describe_entries(user, entries.collect()).await?,
+        unavailable: page.unavailable.iter().map(unavailable_entry).collect(),
+        incomplete: page.is_incomplete,
+        removed: page.removed.into_iter().map(Into::into).collect(),
+        next_after: next_after.or(page.has_more_changes.then(|| token.clone())),
+        token,
+    }))
+}
+
+/// Get one entry of your conversation list.
+#[utoipa::path(
+    get,
+    path = "/v1/conversations/{conversation}",
+    operation_id = "getConversation",
+    tag = "Conversations",
+    params(
+        ("conversation" = scalars::ConversationId, Path, description = "The conversation id."),
+        ConsistencyQuery,
+    ),
+    responses((status = 200, description = "The conversation.", body = api::Conversation)),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_a_member"]))),
+)]
+pub(crate) async fn show(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Json<api::Conversation>, ApiError> {
+    let user = &caller.user;
+    let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
+    let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
+    let visible = state.history.visible_history(user, id, parse_consistency(&consistency)).await?;
+    visible.ok_or_else(not_found)?;
+    if parse_recency(&consistency) == Recency::Linearizable {
+        let barrier = state.shards.router().read_barrier(user.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))?;
+    }
+    // A member can learn of a conversation before it is on their list.
+    let entry = state.shards.list_entry(user, id).await?;
+    let [pinned, archived, muted] =
+        entry.map(|it| [it.pinned, it.archived, it.muted]).unwrap_or_default();
+    let flags = EntryFlags { conversation: id, pinned, archived, muted };
+    let summary = state.lists.summary(user, id).await?.ok_or_else(not_found)?;
+    let described = state.describe_entries(user, vec![(summary, flags)]).await?.pop();
+    Ok(Json(described.ok_or_else(not_found)?))
+}
+
+impl ApiState {
+    /// Describes entries of the list of `user`, with the profiles that their rows show.
+    async fn describe_entries(
+        &self,
+        user: &UserId,
+        entries: Vec<(ConversationSummary, EntryFlags)>,
+    ) -> Result<Vec<api::Conversation>, Problem> {
+        let shown: BTreeSet<UserId> =
+            entries.iter().flat_map(|(it, _)| shown_users(user, it)).collect();
+        let shown = Vec::from_iter(shown);
+        let accounts =
+            read_available(&self.shards, Recency::Monotonic, &ReadAccounts {}, &shown).await?;
+        let profiles: BTreeMap<&UserId, Profile> = shown
+            .iter()
+            .zip(accounts)
+            .filter_map(|(id, account)| {
+                Some((id, Profile { custom: None, ..Profile::new(id, account??) }))
+            })
+            .collect();
+        let mut described = Vec::with_capacity(entries.len());
+        for (summary, flags) in entries {
+            let shown = shown_users(user, &summary);
+            let profiles = shown.iter().filter_map(|id| profiles.get(id)).cloned().collect();
+            described.push(list_entry(user, summary, flags, profiles));
+            tokio::task::yield_now().await;
+        }
+        Ok(described)
+    }
+}
+
+/// Returns the users whose names the row of a conversation shows to `user`.
+fn shown_users(user: &UserId, summary: &ConversationSummary) -> BTreeSet<UserId> {
+    let mut shown = BTreeSet::new();
+    if let ConversationKind::Direct { low, high } = &summary.view.head.kind {
+        shown.insert(if user == low { high } else { low });
+    }
+    if let Some(LastMessage { message, patch, .. }) = &summary.last_message {
+        let edited = patch.as_ref().and_then(|patch| patch.metadata.mentions.as_ref());
+        shown.insert(&message.sender);
+        shown.extend(edited.unwrap_or(&message.body.mentions).iter().take(MENTIONED_PROFILES_MAX));
+    }
+    shown.into_iter().cloned().collect()
+}
+
+fn parse_token(field: &str, text: &str) -> Result<ListToken, Problem> {
+    let token = BASE64.decode(text).ok().and_then(|bytes| ListToken::from_bytes(&bytes));
+    token.ok_or_else(|| invalid_field(field, "must be the token of an earlier response"))
 }
 
 /// Count your unread messages.
@@ -73,14 +199,9 @@ pub(crate) async fn unread(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<api::UnreadTotal>, ApiError> {
     let _scan = state.lists.scan_locks.lock(&caller.user).await;
-    let UnreadTotal { messages, conversations } =
-        unread_total(&state.shards, &caller.user, parse_recency(&consistency), CountFor::Request)
-            .await?;
-    Ok(Json(api::UnreadTotal {
-        messages: messages.count,
-        conversations,
-        capped: messages.is_capped,
-    }))
+    let chat::UnreadTotal { messages, conversations, capped } =
+        unread_total(&state.shards, &caller.user, parse_recency(&consistency)).await?;
+    Ok(Json(api::UnreadTotal { messages, conversations, capped: capped > 0 }))
 }
 
 fn parse_recency(query: &ConsistencyQuery) -> Recency {
@@ -112,8 +233,13 @@ fn parse_cursor(text: &str) -> Result<SortKey, Problem> {
     Ok((Timestamp(at), id.parse().map_err(|_| invalid_cursor())?))
 }
 
-fn list_entry(user: &UserId, summary: ConversationSummary, entry: &ListEntry) -> api::Conversation {
-    let ConversationSummary { id, view, custom, unread, last_message } = summary;
+fn list_entry(
+    user: &UserId,
+    summary: ConversationSummary,
+    entry: EntryFlags,
+    profiles: Vec<Profile>,
+) -> api::Conversation {
+    let ConversationSummary { id, view, custom, messages, last_message } = summary;
     let head = &view.head;
     // Clients count unread messages from `read` on, so it covers what is not news.
     let progress = view.user_progress(user).at_least(view.news_after(user).unwrap_or_default());
@@ -148,8 +274,10 @@ fn list_entry(user: &UserId, summary: ConversationSummary, entry: &ListEntry) ->
         last_change: head.last_change.0,
         last_activity: head.last_at.into(),
         last_message,
-        unread: unread.count,
-        unread_capped: unread.is_capped,
+        unread: messages.unread.count,
+        unread_capped: messages.unread.is_capped,
+        mentions: messages.mentions,
+        profiles,
         pinned: entry.pinned,
         archived: entry.archived,
         muted: entry.muted,

@@ -82,7 +82,7 @@ pub(crate) async fn create(
     let members = state.parse_members(&request.members.unwrap_or_default(), channel).await?;
     let id = ConversationId::group(&group);
     state.check_not_blocked_by(&members, &caller.user, id).await?;
-    state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
+    let unsolicited = state.check_group_rate(id, &caller, &members).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
     let is_chosen = request.group_id.is_some() && !caller.is_backend();
     let records_origin = state.cluster.level() >= FeatureLevel::SECOND;
@@ -112,7 +112,7 @@ pub(crate) async fn create(
             && has_role(conversation, by, Role::Owner)
     };
     state.check_applied(id, by, slice::from_ref(by), &proposed, is_created).await?;
-    state.lists.add_group_to_lists(&group, &all_members).await;
+    state.lists.add_group_to_lists(&group, &all_members, &unsolicited).await;
     Ok((StatusCode::CREATED, Json(group_ids(&group, id))))
 }
 
@@ -176,7 +176,7 @@ pub(crate) async fn add(
     }
     let head = state.pipeline.authorize(id, &caller.user, Permission::Manage).await?;
     let members = state.parse_members(&request.members, head.is_channel()).await?;
-    state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
+    let unsolicited = state.check_group_rate(id, &caller, &members).await?;
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     let passive = !caller.is_backend();
     let command =
@@ -191,7 +191,7 @@ pub(crate) async fn add(
     {
         return Err(state.name_refused_member(problem, id, &users).await.into());
     }
-    state.lists.add_group_to_lists(&group, &members).await;
+    state.lists.add_group_to_lists(&group, &members, &unsolicited).await;
     Ok(Json(group_ids(&group, id)))
 }
 
@@ -384,6 +384,20 @@ pub(crate) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
+    /// Checks that `caller` may add `members` to group `id` now, and returns those for whom it counts
+    /// against a limit. The application's backend is not limited.
+    async fn check_group_rate(
+        &self,
+        id: ConversationId,
+        caller: &auth::tokens::Identity,
+        members: &BTreeSet<UserId>,
+    ) -> Result<BTreeSet<UserId>, Problem> {
+        match caller.is_backend() {
+            true => Ok(BTreeSet::new()),
+            false => self.lists.check_group_rate(id, &caller.user, members).await,
+        }
+    }
+
     /// Reads a group for its member `user`, or without one for the backend.
     pub(crate) async fn read_group(
         &self,

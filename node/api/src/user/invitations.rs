@@ -163,7 +163,10 @@ pub(crate) async fn accept(
     let is_member = |conversation: &Roster| conversation.is_member(&caller.user);
     let users = std::slice::from_ref(&caller.user);
     state.check_applied(id, &caller.user, users, &proposed, is_member).await?;
-    state.lists.add_group_to_lists(&invitation.group, &BTreeSet::from([caller.user])).await;
+    state
+        .lists
+        .add_group_to_lists(&invitation.group, &BTreeSet::from([caller.user]), &BTreeSet::new())
+        .await;
     Ok(Json(group_ids(&invitation.group, id)))
 }
 

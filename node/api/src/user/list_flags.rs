@@ -10,6 +10,7 @@ use chat::{
     UserId,
 };
 use proto::{Problem, ProblemCode};
+use shard::read::conversation_lists::NewEntry;
 use shard::read::history::Consistency;
 
 use crate::ApiState;
@@ -186,7 +187,8 @@ impl ApiState {
                     ListTarget::Peer(if low == user { high } else { low }.clone())
                 }
             };
-            self.lists.add_to_lists(id, &[(user.clone(), to)]).await;
+            let entry = NewEntry { user: user.clone(), to, is_unsolicited: false };
+            self.lists.add_to_lists(id, &[entry]).await;
             outcome = self.propose_to_user(user, &command).await?.outcome;
         }
         require_accepted(&outcome)?;

@@ -11,6 +11,7 @@ use axum::extract::State;
 use chat::{CanonicalId, ConversationId, Timestamp, UserId};
 use proto::{Destination, Problem, ProblemCode};
 use search::{SearchCoordinator, SearchHit, SearchMatch, SearchQuery, SearchRequest};
+use shard::read::conversation_lists::ListPages;
 use shard::read::history::Consistency;
 use shard::read::query::Recency;
 
@@ -55,8 +56,11 @@ pub(crate) async fn search_all(
         barrier.map_err(|error| problems::from_route(&error))?;
     }
     let _permit = search.local.admit(&caller.user)?;
-    let entries = state.shards.list_entries(&caller.user).await?;
-    let conversations = entries.into_iter().map(|(id, _)| id).collect();
+    let mut list = ListPages::after(&caller.user, None);
+    let mut conversations = Vec::new();
+    while let Some(page) = list.next_page(&state.shards).await? {
+        conversations.extend(page.into_iter().map(|(id, _)| id));
+    }
     state.search_page(&caller.user, conversations, recency, request).await
 }
 

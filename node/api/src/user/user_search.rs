@@ -44,6 +44,8 @@ const SLOTS_PER_STEP: u16 = 256;
 /// Finds the user whose id is the query. If the cluster setting `user_search` is on, also finds
 /// users by the start of their id or of words of their display name. Users who are suspended or
 /// deleted, or have blocked the caller, are left out.
+///
+/// With `id`, it returns up to 100 profiles, each as `GET /v1/users/{user}` does.
 #[utoipa::path(
     get,
     path = "/v1/users",
@@ -57,8 +59,14 @@ pub(crate) async fn find(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     ApiQuery(request): ApiQuery<FindUsersQuery>,
+    // After `request`, which reports a malformed query string, and has only the first `id`.
+    axum::extract::Query(parameters): axum::extract::Query<Vec<(String, String)>>,
 ) -> Result<Json<FoundUsers>, ApiError> {
-    let text = request.query.trim();
+    let text = match (&request.query, &request.id) {
+        (Some(query), None) => query.trim(),
+        (None, Some(_)) => return Ok(Json(read_profiles(&state, &parameters).await?)),
+        _ => return Err(invalid_field("query", "give either query or id").into()),
+    };
     let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=NAME_BYTES_MAX).contains(&text.len()) {
         return Err(invalid_field("query", format!("must be 1 to {NAME_BYTES_MAX} bytes")).into());
@@ -79,6 +87,31 @@ pub(crate) async fn find(
     let Candidates { is_truncated, unavailable, .. } = candidates;
     let incomplete = is_truncated || unavailable;
     Ok(Json(FoundUsers { users, search_enabled, incomplete, unavailable }))
+}
+
+/// Reads the profiles that the `id` parameters name.
+async fn read_profiles(
+    state: &ApiState,
+    parameters: &[(String, String)],
+) -> Result<FoundUsers, Problem> {
+    const IDS_MAX: usize = 100;
+    let ids = parameters.iter().filter(|(name, _)| name == "id");
+    if ids.clone().count() > IDS_MAX {
+        return Err(invalid_field("id", format!("must be given at most {IDS_MAX} times")));
+    }
+    let ids = ids.map(|(_, id)| crate::extract::parse_user_id("id", id));
+    let ids = Vec::from_iter(ids.collect::<Result<BTreeSet<_>, _>>()?);
+    let accounts =
+        read_available(&state.shards, Recency::Linearizable, &ReadAccounts {}, &ids).await?;
+    let unavailable = accounts.iter().any(Option::is_none);
+    let found =
+        ids.iter().zip(accounts).filter_map(|(id, account)| Some(Profile::new(id, account??)));
+    Ok(FoundUsers {
+        users: found.collect(),
+        search_enabled: state.cluster.settings().user_search,
+        incomplete: unavailable,
+        unavailable,
+    })
 }
 
 /// What an account must match.

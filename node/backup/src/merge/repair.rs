@@ -126,7 +126,9 @@ impl Repairer<'_> {
                 let to = ListTarget::Peer(peer.clone());
                 let at = head.created_at;
                 let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
-                put_row(tables, key, row::encode_list_entry(&entry))?;
+                for (key, value) in row::list_entry_rows(user, id, &entry) {
+                    put_row(tables, key, value)?;
+                }
                 repairs.list_entries += 1;
             }
         }

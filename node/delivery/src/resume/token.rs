@@ -4,7 +4,7 @@
 //! ```text
 //! token = base64url( version u8 | device u64 | length u8, user
 //!                    | groups u16 ( group u32 | index u64 )*
-//!                    | unacked u16 ( conversation 16 )* | has channels u8 | mac 32 )
+//!                    | unacked u16 ( conversation 16 )* | flags u8 | mac 32 )
 //! ```
 //! `unacked` is 0xFFFF if the conversations with unacknowledged messages are not known.
 
@@ -55,6 +55,9 @@ pub struct ResumeToken {
     /// Whether the user was in any channel. The next connection must subscribe to those even if
     /// they have not changed.
     pub has_channels: bool,
+    /// Whether the connection may have been sent heads in place of messages. `unacked` lacks those
+    /// conversations, so the token serves only a connection that takes heads too.
+    pub has_heads: bool,
 }
 
 impl ResumeToken {
@@ -80,7 +83,7 @@ impl ResumeToken {
         }
         bytes.extend(unacked.map_or(UNACKED_UNKNOWN.to_be_bytes(), |unacked| count(unacked.len())));
         unacked.into_iter().flatten().for_each(|id| bytes.extend(id.as_bytes()));
-        bytes.push(u8::from(self.has_channels));
+        bytes.push(u8::from(self.has_channels) | (u8::from(self.has_heads) << 1));
         let mac = tokens.resume_mac(&bytes)?;
         bytes.extend(mac.as_ref());
         Some(BASE64.encode(bytes))
@@ -125,8 +128,10 @@ impl ResumeToken {
                 Some((0..count).map(|_| id(&mut reader)).collect::<Option<BTreeSet<_>>>()?)
             }
         };
-        let has_channels = reader.read_array::<1>()? != [0];
-        reader.0.is_empty().then_some(Self { indexes, unacked, has_channels })
+        let [flags] = reader.read_array()?;
+        let has_channels = flags & 1 != 0;
+        let has_heads = flags & 2 != 0;
+        reader.0.is_empty().then_some(Self { indexes, unacked, has_channels, has_heads })
     }
 }
 
@@ -160,6 +165,7 @@ mod tests {
         let id = |n: usize| ConversationId::direct(&user("alice"), &user(&format!("u{n}")));
         let indexes = (1..=16).map(|group| (group, u64::from(group) * 1000)).collect();
         ResumeToken {
+            has_heads: true,
             indexes,
             unacked: Some((0..unacked).map(id).collect()),
             has_channels: unacked > 0,

@@ -174,7 +174,12 @@ mod tests {
         let recipient = user(name);
         let conversation = ConversationId::direct(&user(from), &recipient);
         let to = chat::ListTarget::Peer(user(from));
-        let link = UserCommand::AddToList { conversation, to, joined: chat::ChangeNumber(0) };
+        let link = UserCommand::AddToList {
+            conversation,
+            to,
+            joined: chat::ChangeNumber(0),
+            is_unsolicited: false,
+        };
         let target =
             PushTarget::Webhook { url: "https://example.org/".to_owned(), secret: [7; 32] };
         let pushes = [

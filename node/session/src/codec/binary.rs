@@ -72,6 +72,7 @@ impl BinaryCodec {
             ClientFrame::Hello(hello) => {
                 self.wants_nodes |= hello.nodes;
                 requests.push(ClientRequest::Hello { token: hello.token, resume: hello.resume });
+                requests.extend(hello.heads.then_some(ClientRequest::PreferHeads));
                 requests.extend(hello.background.then_some(ClientRequest::SetBackground(true)));
                 return Ok(());
             }
@@ -159,6 +160,8 @@ impl BinaryCodec {
                 ServerFrame::NewGroup(frames::NewGroup { conversation: id_bytes(id) })
             }
             SessionOutput::ChannelHeads(heads) => channel_heads_frame(&heads),
+            SessionOutput::Heads(heads) => heads_frame(&heads),
+            SessionOutput::ListChanged(flags) => list_changed_frame(flags),
             SessionOutput::CaughtUp => ServerFrame::CaughtUp(frames::CaughtUp {}),
             SessionOutput::Confirmed { tag, conversation, result } => {
                 confirmed_frame(tag, conversation, result)
@@ -317,6 +320,19 @@ fn presence_frame(updates: Vec<(chat::UserId, PresenceUpdate)>) -> ServerFrame {
         }
     });
     ServerFrame::Presence(frames::Presence { users: seen.collect(), tag: 0, problem: None })
+}
+
+fn heads_frame(heads: &[(ConversationId, Seq)]) -> ServerFrame {
+    let heads =
+        heads.iter().map(|(id, seq)| frames::Head { conversation: id_bytes(*id), last_seq: seq.0 });
+    ServerFrame::Heads(frames::Heads { heads: heads.collect() })
+}
+
+fn list_changed_frame(flags: Option<chat::EntryFlags>) -> ServerFrame {
+    let frame = flags.map(|chat::EntryFlags { conversation, pinned, archived, muted }| {
+        frames::ListChanged { conversation: id_bytes(conversation), pinned, archived, muted }
+    });
+    ServerFrame::ListChanged(frame.unwrap_or_default())
 }
 
 fn channel_heads_frame(heads: &[ChannelStart]) -> ServerFrame {

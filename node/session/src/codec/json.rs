@@ -15,8 +15,9 @@ mod statuses;
 use std::collections::BTreeMap;
 
 use api_types::frames::server::{
-    self, Batch, ChannelHead, ChannelsFrame, ConnectedFrame, ErrorFrame, GoAwayFrame, ItemsFrame,
-    MissedFrame, PartialFrame, PresenceFrame, ReadFrame, ResumeFrame, ServerItem, TypingFrame,
+    self, Batch, ChannelHead, ChannelsFrame, ConnectedFrame, ErrorFrame, GoAwayFrame, HeadsFrame,
+    ItemsFrame, ListChangedFrame, MissedFrame, PartialFrame, PresenceFrame, ReadFrame, ResumeFrame,
+    ServerItem, TypingFrame,
 };
 use api_types::frames::{self, InboundFrame, InvalidItem, JsonError, PayloadItem, Recipient};
 use api_types::sends::{MessageEcho, SentMessage};
@@ -85,8 +86,9 @@ impl JsonCodec {
 
     fn decode_inbound(&mut self, inbound: InboundFrame, requests: &mut Vec<ClientRequest>) {
         match inbound {
-            InboundFrame::Token { token, resume, content: rest } => {
+            InboundFrame::Token { token, resume, heads, content: rest } => {
                 requests.push(ClientRequest::Hello { token, resume });
+                requests.extend(heads.then_some(ClientRequest::PreferHeads));
                 match rest {
                     Some(Ok(rest)) => self.decode_inbound(*rest, requests),
                     Some(Err(invalid)) => {
@@ -218,6 +220,8 @@ impl JsonCodec {
             SessionOutput::ChannelHeads(heads) => {
                 push_frame(&ChannelsFrame::new(id, heads.iter().map(channel_head).collect()), out);
             }
+            SessionOutput::Heads(heads) => push_frame(&HeadsFrame::new(id, &heads), out),
+            SessionOutput::ListChanged(flags) => push_frame(&ListChangedFrame::new(id, flags), out),
             SessionOutput::Failed(problem) => push_frame(&ErrorFrame::new(id, &problem), out),
             SessionOutput::Resume { token, reset } => {
                 push_frame(&ResumeFrame(ConnectedFrame::new(id, &token, reset)), out);

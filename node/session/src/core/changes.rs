@@ -134,9 +134,9 @@ impl Session {
     /// Handles a hint that a user started or stopped typing.
     pub(crate) fn handle_typing(&mut self, now: Instant, typing: &TypingEvent) {
         let Some(identity) = self.identity() else { return };
-        // A resumed connection tracks only conversations that changed, so it relies on the sender
+        // A connection that tracks only the conversations that changed relies on the sender
         // of the hint to check membership.
-        let known = self.resumed || self.deliveries.kind(typing.conversation).is_some();
+        let known = self.tracks_lazily || self.deliveries.kind(typing.conversation).is_some();
         let is_relevant = typing.user != identity.user && known;
         if is_relevant && self.typing.record(now, typing) {
             self.emit(SessionOutput::Typing(typing.clone()));

@@ -23,6 +23,8 @@ use crate::sends::PendingSends;
 /// Limit on the untracked conversations for which progress is buffered. On overflow, all positions
 /// are reloaded instead.
 const EARLY_PROGRESS_MAX: usize = 256;
+/// Most heads in one frame.
+const HEADS_PER_FRAME: usize = 256;
 
 impl Session {
     /// Handles the result of [`Action::LoadPositions`]. `fresh` holds the slots that were read
@@ -36,6 +38,7 @@ impl Session {
         for conversation in self.deliveries.load_positions(positions) {
             self.actions.push_back(Action::RefreshPosition(conversation));
         }
+        self.emit_heads();
         self.emit_caught_up();
     }
 
@@ -50,6 +53,7 @@ impl Session {
         let is_affected = |id: &ConversationId| slots.iter().any(|it| it.contains(&id.slot()));
         self.handle_fresh(fresh);
         let unlisted = self.deliveries.load_positions(positions).into_iter();
+        self.emit_heads();
         let unread = unlisted.chain(self.early_progress.keys().copied());
         self.actions.extend(unread.filter(is_affected).map(Action::RefreshPosition));
         let deferred = self.freshness.deferred_conversations();
@@ -83,9 +87,32 @@ impl Session {
         self.with_status = true;
     }
 
-    /// Records that the connection resumed: it tracks a conversation only once that changes.
-    pub(crate) fn handle_resumed(&mut self) {
-        self.resumed = true;
+    /// Records that the connection tracks some conversations only once they change: it has resumed, or
+    /// the user's list is long.
+    pub(crate) fn track_lazily(&mut self) {
+        self.tracks_lazily = true;
+    }
+
+    /// Records that the device has confirmed changes before, and so is sent the old ones.
+    pub(crate) fn keep_old_changes(&mut self) {
+        self.deliveries.keep_old_changes();
+    }
+
+    /// Tells a client that takes heads that changes of its list's flags may have been missed. Older
+    /// clients would not know what to do.
+    pub(crate) fn report_missed_flags(&mut self) {
+        if self.identity().is_some() && self.deliveries.prefers_heads() {
+            self.emit(SessionOutput::ListChanged(None));
+        }
+    }
+
+    fn emit_heads(&mut self) {
+        let heads = self.deliveries.take_heads();
+        if self.identity().is_some() {
+            heads
+                .chunks(HEADS_PER_FRAME)
+                .for_each(|it| self.emit(SessionOutput::Heads(it.to_vec())));
+        }
     }
 
     /// Tells the client that its resume token turned out to be unusable for some or all of its
@@ -160,6 +187,7 @@ impl Session {
             Some(_) => {}
         }
         self.deliveries.update_position(conversation, position);
+        self.emit_heads();
         self.report_early_progress(conversation);
         self.emit_caught_up();
     }
@@ -195,6 +223,7 @@ impl Session {
                 return self.handle_progress(&user, moved);
             }
             Hint::Change(change) => self.deliveries.offer_change(change),
+            Hint::Flags(flags) => return self.emit(SessionOutput::ListChanged(Some(**flags))),
             Hint::MembershipChanged(conversation) => {
                 self.deliveries.start_channel_after(*conversation, Seq(0));
                 self.deliveries.request_refresh(*conversation)
@@ -246,6 +275,7 @@ impl Session {
         if self.identity().is_none() {
             return;
         }
+        self.report_missed_flags();
         match lag {
             MailboxLag::All => self.actions.push_back(Action::LoadPositions),
             MailboxLag::Conversations(conversations) => {

@@ -182,7 +182,7 @@ impl Session {
                 at: commit.at,
                 order: commit.order,
                 duplicate,
-                contiguous: self.deliveries.is_at(conversation, commit.seq),
+                contiguous: self.deliveries.is_contiguous(conversation, commit.seq),
                 delivered: commit.seq <= watermarks.delivered,
                 read: commit.seq <= watermarks.read
                     && !self.deliveries.unreadable_ranges(conversation).contains(commit.seq),

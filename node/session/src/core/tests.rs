@@ -75,6 +75,7 @@ fn position_at(next: u64, last: u64) -> DevicePosition {
     DevicePosition {
         kind: kind(),
         is_channel: false,
+        is_encrypted: false,
         visible_from: Seq(1),
         next: Seq(next),
         last: Seq(last),
@@ -529,10 +530,10 @@ fn channel_head_after_a_late_removal_follows_the_posts_that_were_sent() {
     let rejoined_after_13 = DevicePosition { kind, is_channel: true, ..position_at(14, 14) };
     let mut deliveries = crate::deliveries::DeliveryTracker::default();
     deliveries.accept_channel(id, rejoined_after_13.clone());
-    assert!(deliveries.is_at(id, Seq(14)));
+    assert!(deliveries.is_contiguous(id, Seq(14)));
     deliveries.untrack(id);
     deliveries.start_channel_after(id, Seq(0));
     let head = deliveries.accept_channel(id, rejoined_after_13).expect("a new head");
     assert_eq!(head.last_seq, Seq(14));
-    assert!(deliveries.is_at(id, head.last_seq));
+    assert!(deliveries.is_contiguous(id, head.last_seq));
 }

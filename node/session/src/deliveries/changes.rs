@@ -20,6 +20,11 @@ impl DeliveryTracker {
         self.skips_old_changes = true;
     }
 
+    /// Undoes [`Self::skip_old_changes`], because the device has confirmed a change.
+    pub(crate) fn keep_old_changes(&mut self) {
+        self.skips_old_changes = false;
+    }
+
     /// Moves `next_change` to the first change made since the connection opened.
     pub(super) fn skip_to_new_changes(&mut self, id: ConversationId) {
         let Some(state) = self.conversations.get_mut(&id) else { return };

@@ -63,7 +63,12 @@ impl Driver {
         self.loads_in_flight += 1;
         // Clone `initial_heads`: a second load may overtake the first.
         let initial_heads = self.initial_heads.clone();
-        let resume_from = self.resume_from.take().map(|token| *token);
+        let mut resume_from = self.resume_from.take().map(|token| *token);
+        let needs_heads =
+            |token: &mut ResumeToken| token.has_heads && !self.session.prefers_heads();
+        if resume_from.take_if(needs_heads).is_some() {
+            self.session.handle_reset();
+        }
         let context = Arc::clone(&self.context);
         let status_sent_through = (!self.binary).then(|| self.status_sent_through.clone());
         self.background.push(Box::pin(async move {
@@ -120,6 +125,9 @@ impl Driver {
         let slots = mailbox.take_lagging_slots();
         if !slots.is_empty() {
             let has_user = slots.iter().any(|slots| slots.contains(&identity.user.slot()));
+            if has_user {
+                self.session.report_missed_flags();
+            }
             let tracked = has_user.then(|| self.session.tracked_conversations());
             self.start_loading_positions(Some(ReloadScope { slots, tracked }));
         }
@@ -141,22 +149,31 @@ impl Driver {
         mut confirmed: NewestConfirmed,
         slots: Option<&[Range<u16>]>,
     ) {
-        let LoadedPositions { fresh, unavailable, positions, channels, recent, mode } = loaded;
+        let LoadedPositions { fresh, unavailable, positions, channels, recent, mode, .. } = loaded;
         self.loads_in_flight -= 1;
+        if !loaded.is_whole_list {
+            self.session.track_lazily();
+        }
+        if loaded.confirms_changes {
+            self.session.keep_old_changes();
+        }
         for id in channels {
             self.session.request_channel_check(id);
             if let Some(head) = self.initial_heads.as_ref().and_then(|heads| heads.get(&id)) {
                 self.session.start_channel_after(id, *head);
             }
         }
-        unavailable.iter().for_each(|slot| self.mark_unavailable(*slot));
+        for slots in self.context.router.group_by_shard(Vec::from_iter(&unavailable), |slot| **slot)
+        {
+            self.mark_unavailable(*slots[0]);
+        }
         if self.unavailable.is_none() {
             self.initial_heads = None;
         }
         match mode {
-            LoadMode::Resumed => self.session.handle_resumed(),
+            LoadMode::Resumed => self.session.track_lazily(),
             LoadMode::PartlyResumed => {
-                self.session.handle_resumed();
+                self.session.track_lazily();
                 // Only JSON promises each missed status update, and some are no longer known.
                 if !self.binary {
                     self.session.handle_reset();
@@ -313,7 +330,8 @@ impl Driver {
             applied = self.status_sent_through.clone();
         }
         let has_channels = self.session.has_channels();
-        ResumeToken { indexes: applied, unacked: Some(unconfirmed), has_channels }
+        let has_heads = self.session.prefers_heads();
+        ResumeToken { indexes: applied, unacked: Some(unconfirmed), has_channels, has_heads }
             .encode(&identity, &self.context.tokens)
     }
 

@@ -1,6 +1,5 @@
-//! Reads a user's conversation list, and a device's position in conversations.
+//! Reads a device's position in conversations.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 
@@ -24,9 +23,7 @@ use crate::deliveries::DevicePosition;
 use crate::protocol::Watermarks;
 
 pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
-    let for_list = recent.clone();
     let for_coverage = recent.clone();
-    server.register_with(move |read: ReadList, shard| ready(read.answer(&shard, &for_list)));
     server
         .register_with(move |read: IsTracked, shard| ready(Ok(read.answer(&shard, &for_coverage))));
     server.register::<ReadStart>();
@@ -34,72 +31,6 @@ pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     batch::register::<ReadLastSeqs>(server, recent);
     batch::register::<ReadPositions>(server, recent);
     batch::register::<ReadChannelPositions>(server, recent);
-}
-
-/// What the user's shard says about the conversations of one device.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ConversationList {
-    /// Each conversation, and whether it may have joined the list after the resume token.
-    pub(crate) conversations: Vec<(ConversationId, bool)>,
-    /// Where the device starts in each conversation that existed when it signed in.
-    pub(crate) starts: BTreeMap<ConversationId, DeviceStart>,
-    /// Whether there is a resume token and the shard knows everything that has changed since.
-    pub(crate) is_tracked: bool,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ReadList {
-    identity: Identity,
-    since: Option<Arc<AppliedIndexes>>,
-}
-
-impl ShardRequest for ReadList {
-    const NAME: &'static str = "session_conversation_list";
-    type Output = ConversationList;
-
-    fn target_slot(&self) -> u16 {
-        self.identity.user.slot()
-    }
-}
-
-impl ReadList {
-    fn answer(
-        &self,
-        shard: &LocalShard,
-        recent: &RecentChanges,
-    ) -> Result<ConversationList, QueryError> {
-        let Identity { user, device } = &self.identity;
-        let since = self.since.as_deref();
-        let may_be_new =
-            |id| since.and_then(|it| recent.has_changed(shard.group(), it, id)) != Some(false);
-        let entries = shard.list_entries(user)?.into_iter();
-        let mut starts = BTreeMap::new();
-        if let Some(device) = shard.device(user, *device)? {
-            starts.extend(device.start_seqs.keys().map(|id| (*id, DeviceStart::new(&device, *id))));
-        }
-        Ok(ConversationList {
-            conversations: entries.map(|(id, _)| (id, may_be_new(id))).collect(),
-            starts,
-            is_tracked: since.is_some_and(|since| recent.covers(shard.group(), since)),
-        })
-    }
-}
-
-/// Reads the user's conversation list, and returns whether the read was linearizable. `since` has
-/// the indexes of a resume token.
-///
-/// # Errors
-/// If no replica of the user's shard can be read.
-pub(crate) async fn read_list(
-    context: &SessionContext,
-    identity: &Identity,
-    since: Option<Arc<AppliedIndexes>>,
-) -> Result<(ConversationList, bool), Problem> {
-    let read = ReadList { identity: identity.clone(), since };
-    let mut recency = Recency::Linearizable;
-    let answer = |shard: LocalShard| ready(read.answer(&shard, &context.recent_activity));
-    let list = batch::call(context, &mut recency, &read, answer).await?;
-    Ok((list, recency == Recency::Linearizable))
 }
 
 #[derive(Serialize, Deserialize)]
@@ -172,7 +103,7 @@ pub(crate) struct ReadPositions {
 pub(crate) struct PositionRequest {
     /// Whether the position is needed even if the conversation has not changed.
     pub(crate) is_required: bool,
-    /// See [`ConversationList::starts`].
+    /// Where the device starts.
     pub(crate) start: DeviceStart,
     /// See [`DevicePosition::skip_own_until`].
     pub(crate) skip_own_until: Seq,
@@ -268,7 +199,7 @@ pub(crate) async fn read_position(
     shards.query(ReadPosition { identity, id, start }).await
 }
 
-/// Reads one of [`ConversationList::starts`].
+/// Reads where a device starts in one conversation.
 #[derive(Serialize, Deserialize)]
 struct ReadStart {
     identity: Identity,
@@ -284,8 +215,10 @@ impl Query for ReadStart {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<DeviceStart, QueryError> {
-        let device = shard.device(&self.identity.user, self.identity.device)?;
-        Ok(device.map(|device| DeviceStart::new(&device, self.id)).unwrap_or_default())
+        let Identity { user, device } = &self.identity;
+        let Some(device) = shard.device(user, *device)? else { return Ok(DeviceStart::default()) };
+        let seq = device.start_seq(self.id, shard.list_entry(user, self.id)?.as_ref());
+        Ok(DeviceStart::new(seq, device.created_at))
     }
 }
 
@@ -335,6 +268,7 @@ fn position(
     let received =
         if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
     let position = DevicePosition {
+        is_encrypted: head.encryption.is_some(),
         kind: Arc::new(head.kind),
         is_channel,
         visible_from,

@@ -9,8 +9,8 @@ use std::time::Duration;
 use auth::tokens::Identity;
 use chat::limits::ROW_OVERHEAD_BYTES;
 use chat::{
-    Command, ConversationId, ConversationKind, Departure, DeviceId, ListTarget, MessageOp, Refusal,
-    Role, UserId,
+    Command, ConversationId, ConversationKind, Departure, DeviceId, MessageOp, Refusal, Role,
+    UserId,
 };
 use cluster_config::Policy;
 use futures::future::{try_join, try_join3};
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
 use shard::meta::cluster_view::ClusterView;
 use shard::problems::from_route;
+use shard::read::conversation_lists::ListPages;
 use shard::read::history::batch::read_each;
 use shard::read::profiles::Profiles;
 use shard::read::query::{Recency, Shards};
@@ -297,9 +298,12 @@ impl Policies {
     }
 
     async fn groups_of(&self, user: &UserId) -> Result<BTreeSet<ConversationId>, Problem> {
-        let entries = self.shards.list_entries(user).await?.into_iter();
-        let groups = entries.filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
-        Ok(groups.map(|(id, _)| id).collect())
+        let mut list = ListPages::after(user, None);
+        let mut groups = BTreeSet::new();
+        while let Some(page) = list.next_groups(&self.shards).await? {
+            groups.extend(page);
+        }
+        Ok(groups)
     }
 
     async fn read_barrier(&self, slot: u16) -> Result<(), Problem> {

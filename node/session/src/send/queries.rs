@@ -7,7 +7,7 @@ use proto::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::batch::{Batch, KeyRead};
-use shard::read::history::{DeliveryStatuses, is_contact_group};
+use shard::read::history::{DeliveryStatuses, MessageRange, is_contact_group};
 use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
 use shard::state::ShardReader;
 use store::StoreError;
@@ -15,6 +15,7 @@ use store::StoreError;
 /// Answers these queries for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<IsStored>();
+    server.register::<FindThreadRoot>();
     server.register::<Authorize>();
     server.register::<HasReacted>();
     server.register::<ReadOwners>();
@@ -44,6 +45,51 @@ impl Query for IsStored {
             return Ok(shard.has_change(self.conversation, &self.id, self.device)?);
         }
         Ok(shard.dedup_record(self.conversation, &self.id, self.device)?.is_some())
+    }
+}
+
+/// Finds the thread that a message joins if it names `thread`. Returns `None` if this replica does not
+/// have that message yet.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FindThreadRoot {
+    pub(super) id: ConversationId,
+    pub(super) thread: Seq,
+    pub(super) device: DeviceId,
+    pub(super) message_id: MessageId,
+}
+
+impl Query for FindThreadRoot {
+    const NAME: &'static str = "send_thread_root";
+    type Output = Option<Seq>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<Seq>, QueryError> {
+        /// Only version 0.1 stored threads within threads.
+        const DEPTH_MAX: usize = 8;
+        if shard.head(self.id)?.is_none_or(|head| head.last_seq < self.thread) {
+            return Ok(None);
+        }
+        let read =
+            |seq| Ok::<_, StoreError>(shard.messages(self.id, MessageRange::single(seq))?.pop());
+        let earlier_attempt = shard.dedup_record(self.id, &self.message_id, self.device)?;
+        let stored = earlier_attempt.map(|it| read(it.seq())).transpose()?.flatten();
+        let stored_thread = stored.and_then(|message| message.body.thread);
+        let mut root = self.thread;
+        for _ in 0..DEPTH_MAX {
+            // A retry must equal what was stored, even if a deletion has erased the way there.
+            if stored_thread == Some(root) {
+                break;
+            }
+            let Some(message) = read(root)?.filter(|message| message.erased.is_none()) else {
+                return Ok(Some(stored_thread.unwrap_or(root)));
+            };
+            let Some(parent) = message.body.thread else { break };
+            root = parent;
+        }
+        Ok(Some(root))
     }
 }
 

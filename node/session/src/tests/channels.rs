@@ -42,7 +42,12 @@ impl Channel {
 
     fn add_list_entry(&self) {
         let to = ListTarget::Group(GroupId::parse("news").expect("valid"));
-        let add = UserCommand::AddToList { conversation: self.id, to, joined: ChangeNumber(0) };
+        let add = UserCommand::AddToList {
+            conversation: self.id,
+            to,
+            joined: ChangeNumber(0),
+            is_unsolicited: false,
+        };
         self.fake.apply_user(&self.bob.user, &add);
     }
 
@@ -278,6 +283,7 @@ async fn resumed_connection_finds_a_channel_that_has_not_changed() {
             resume: Some(resume),
             nodes: false,
             background: false,
+            heads: false,
         };
         client.request(ClientFrame::Hello(hello)).await;
         assert!(matches!(client.next_frame().await, ServerFrame::Welcome(it) if !it.reset));

@@ -41,6 +41,7 @@ async fn connect_with_resume(
         resume,
         nodes: false,
         background: false,
+        heads: false,
     };
     client.request(ClientFrame::Hello(hello)).await;
     let ServerFrame::Welcome(welcome) = client.next_frame().await else {
@@ -249,7 +250,7 @@ impl RouterBackend for SplittingRoute {
 #[tokio::test]
 async fn resume_across_split_catches_up_with_both_shards() {
     let (fake, _, _alice, bob) = setup();
-    fake.add_direct_conversations("bob", 0..40);
+    fake.add_direct_conversations("bob", 0..30);
     let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), barriers: Mutex::default() });
     let mut context = session_context(&fake, SessionRegistry::default(), route.clone());
     context.recent_activity.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
@@ -259,6 +260,7 @@ async fn resume_across_split_catches_up_with_both_shards() {
     context.shards = Shards::with_test_placement(placement, context.router.clone());
     // The token comes from a node that has already applied the split.
     let resume_from = ResumeToken {
+        has_heads: false,
         indexes: [(1, 99), (2, 99)].into(),
         unacked: Some(BTreeSet::new()),
         has_channels: false,
@@ -300,6 +302,7 @@ async fn resume_without_conversations_catches_up_only_with_the_list() {
     let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), barriers: Mutex::default() });
     let context = session_context(&fake, SessionRegistry::default(), route.clone());
     let resume_from = ResumeToken {
+        has_heads: false,
         indexes: [(1, 99)].into(),
         unacked: Some(BTreeSet::new()),
         has_channels: false,

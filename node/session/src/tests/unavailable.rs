@@ -92,6 +92,7 @@ async fn unavailable_shard_delays_only_its_own_conversations_and_resume_tokens()
             resume,
             nodes: false,
             background: false,
+            heads: false,
         }))
         .await;
     assert!(matches!(client.next_frame().await, ServerFrame::Welcome(_)));
@@ -166,11 +167,13 @@ async fn device_that_signed_in_during_an_outage_gets_later_messages_but_no_histo
         let shards = fake.shards_during(Outage::NoReplica, direct().slot());
         let lists = ConversationLists::new(shards, Arc::clone(&context.clock));
         let phone = Identity { user: bob.user.clone(), device: DeviceId(8) };
+        let starts = lists.device_starts(&bob.user).await.expect("his own shard works");
         let open = UserCommand::MintSession {
             device: phone.device,
             name: String::new(),
             refresh_digest: chat::Digest([0; 32]),
-            start_seqs: lists.initial_cursors(&bob.user).await.expect("his own shard works"),
+            start_seqs: starts.start_seqs,
+            list_start: starts.list_start,
         };
         fake.apply_user(&bob.user, &open);
         fake.send_direct(&alice, "bob", "new");

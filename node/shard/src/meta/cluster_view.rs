@@ -41,6 +41,11 @@ impl ClusterView {
         self.status.is_leader(slot)
     }
 
+    /// Returns the current cluster config.
+    pub fn config(&self) -> Arc<ClusterConfig> {
+        self.status.config()
+    }
+
     /// Returns the slots of the shards that this node leads.
     pub fn leader_slots(&self) -> LeaderSlots {
         self.status.leader_slots()

@@ -1,24 +1,26 @@
-//! Capacity checks, updates and scans of users' conversation lists.
+//! Checks, updates and reads of users' conversation lists (decision 0096).
 //!
-//! A list is updated only after the conversation was created, and a rejection at that point is
-//! never reported, so the user would be a member without knowing it. Capacity is therefore checked
-//! beforehand. Other users can fill a list only up to a lower limit. The reserve absorbs
-//! conversations created concurrently on other nodes, and ensures that others cannot keep a user
-//! from starting a conversation. Messages in existing conversations skip these checks.
+//! A list has no size limit. Other users may add to it only at a limited rate. That is checked before
+//! the conversation is created, because a list that refused later would hide it from a member.
 //!
 //! A request that creates a conversation or adds members waits until the lists are updated. The
 //! conversation's shard makes the same idempotent updates through its outbox, in case this node
 //! fails.
 
 mod listing;
+mod live;
+mod summary;
+mod token;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::limits::CONVERSATIONS_MAX;
+use chat::limits::{START_SEQS_MAX, UNSOLICITED_DIRECT_MAX, UNSOLICITED_GROUPS_MAX};
 use chat::{
-    ChangeNumber, ConversationId, Device, GroupId, ListTarget, Seq, Timestamp, UserCommand, UserId,
+    ChangeNumber, ConversationId, ConversationListEntry, GroupId, ListStart, ListTarget, SLOTS,
+    Seq, UnsolicitedCount, UserCommand, UserId,
 };
 use futures::future::join_all;
 use lru::LruCache;
@@ -29,128 +31,113 @@ use runtime::cost::paced_timeout;
 use runtime::pool::AccountLocks;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
-use tokio::time::Instant;
 
-pub use listing::{
-    ConversationSummary, LastMessage, ListEntry, SortKey, UnreadTotal, unread_total,
-};
+pub use listing::{ListPage, PageRequest, notifiable_entries, unread_total};
+pub use live::{ActiveConversations, LiveEntries, SHORT_LIST_MAX, find_active, live_entries};
+pub use summary::{ConversationSummary, LastMessage};
+pub use token::{ListToken, TokenOwner};
+pub use window::{ListEntry, ListFilter, SortKey};
 
 use super::history;
 use super::history::batch::{Batch, KeyRead, read_available, read_keys};
 use super::query::{QueryServer, Recency, Shards};
 use crate::state::ShardReader;
-use listing::ReadUserList;
+use window::{ListWindow, Selection};
 
-/// Entries reserved for the list's own user, and for conversations created on other nodes that this
-/// one has not seen yet.
-const RESERVED_ENTRIES: usize = 1_000;
-/// Once a list has gained this many groups within a day, others cannot add its user to more. No
-/// legitimate user joins as many, and an attacker needs days to fill a list, during which the user
-/// can notice.
-const NEW_GROUPS_PER_DAY_MAX: usize = 2_500;
-/// One day in the unit of [`Timestamp`].
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// How long a list's size is cached. Scanning a long list takes milliseconds, and any user can
-/// trigger a scan.
-const CACHE_TTL: Duration = Duration::from_secs(1);
-/// Most cached sizes, at about 100 bytes each.
-const CACHE_ENTRIES_MAX: usize = 16_384;
 /// How long a response waits for list updates: enough for a commit on a busy disk, without stalling
 /// the client on a shard that has no leader.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a sign-in waits for any replica of the shards whose read barriers have failed.
+/// How long a sign-in waits for a read barrier, and then for any replica.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it waits for any replica of the conversations whose read barriers have failed.
 const STALE_START_TIMEOUT: Duration = Duration::from_millis(500);
+/// The entries in one of [`ListPages`].
+const PAGE_ENTRIES: usize = 1024;
 /// Lists that are updated concurrently.
 const UPDATE_CONCURRENCY: usize = 64;
 /// Most direct conversations in other nodes' shards that are remembered to exist, at about 60 bytes
 /// each.
 const KNOWN_DIRECT_MAX: usize = 131_072;
 
-const _: () = assert!(
-    NEW_GROUPS_PER_DAY_MAX * 3 < CONVERSATIONS_MAX - RESERVED_ENTRIES,
-    "groups alone must not fill a list within three days"
-);
-
-/// Why a conversation is being added to a user's list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum AddReason {
-    /// The user starts the conversation.
-    OwnAction,
-    /// Another user sends a first direct message.
-    DirectMessage,
-    /// Another user adds the user to a group.
-    AddedToGroup,
+/// An entry to add to a user's list.
+pub struct NewEntry {
+    /// The owner of the list.
+    pub user: UserId,
+    /// The other user, or the group.
+    pub to: ListTarget,
+    /// Whether it counts against the rate at which other users may add to the list.
+    pub is_unsolicited: bool,
 }
 
-/// The size of a conversation list.
-#[derive(Debug, Clone, Copy)]
-struct ListSize {
-    conversations: usize,
-    /// Groups added within the last day.
-    new_groups: usize,
-    counted_at: Instant,
+/// Where a new device starts in its user's conversations.
+pub struct DeviceStarts {
+    /// See [`chat::Device::start_seqs`].
+    pub start_seqs: BTreeMap<ConversationId, Seq>,
+    /// See [`chat::Device::list_start`].
+    pub list_start: Option<ListStart>,
 }
 
-impl ListSize {
-    /// If the list cannot take another entry for `reason`, returns the limit that was reached and
-    /// what it counts.
-    fn reached_limit(self, reason: AddReason) -> Option<(usize, &'static str)> {
-        let limit = match reason {
-            AddReason::OwnAction => CONVERSATIONS_MAX,
-            AddReason::DirectMessage | AddReason::AddedToGroup => {
-                CONVERSATIONS_MAX - RESERVED_ENTRIES
-            }
-        };
-        if self.conversations >= limit {
-            return Some((limit, "conversations"));
+/// Reads a whole list page by page, in ascending order of conversation, in monotonic reads. It is for
+/// work that concerns every conversation, such as a search.
+pub struct ListPages<'a> {
+    user: &'a UserId,
+    after: Option<ConversationId>,
+    is_done: bool,
+}
+
+impl<'a> ListPages<'a> {
+    /// Starts after the conversation `after`, or at the beginning.
+    pub fn after(user: &'a UserId, after: Option<ConversationId>) -> Self {
+        Self { user, after, is_done: false }
+    }
+
+    /// Returns the next page, or `None` at the end.
+    ///
+    /// # Errors
+    /// If the user's shard is unavailable.
+    pub async fn next_page(
+        &mut self,
+        shards: &Shards,
+    ) -> Result<Option<Vec<(ConversationId, ConversationListEntry)>>, Problem> {
+        if self.is_done {
+            return Ok(None);
         }
-        let is_full =
-            reason == AddReason::AddedToGroup && self.new_groups >= NEW_GROUPS_PER_DAY_MAX;
-        is_full.then_some((NEW_GROUPS_PER_DAY_MAX, "new groups per day"))
-    }
-}
-
-/// Cache of recently counted list sizes, including the additions admitted since.
-struct ListSizeCache(Mutex<LruCache<UserId, ListSize>>);
-
-impl Default for ListSizeCache {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::unbounded()))
-    }
-}
-
-impl ListSizeCache {
-    fn get(&self, now: Instant, user: &UserId) -> Option<ListSize> {
-        let size = self.0.lock().get(user).copied();
-        size.filter(|size| now < size.counted_at + CACHE_TTL)
+        let page = shards.list_entries(self.user, self.after, PAGE_ENTRIES).await?;
+        self.after = page.last().map(|(id, _)| *id);
+        self.is_done = page.len() < PAGE_ENTRIES;
+        Ok(Some(page))
     }
 
-    fn insert(&self, user: &UserId, size: ListSize) {
-        let mut cache = self.0.lock();
-        cache.put(user.clone(), size);
-        if cache.len() > CACHE_ENTRIES_MAX {
-            cache.pop_lru();
-        }
+    /// Like [`Self::next_page`], for only the ids of the groups and channels.
+    pub async fn next_groups(
+        &mut self,
+        shards: &Shards,
+    ) -> Result<Option<Vec<ConversationId>>, Problem> {
+        let Some(page) = self.next_page(shards).await? else { return Ok(None) };
+        let groups = page.into_iter().filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
+        Ok(Some(groups.map(|(id, _)| id).collect()))
     }
 }
 
 /// Answers the queries of this module for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<Batch<ReadIsMember>>();
-    server.register::<Batch<CountList>>();
+    server.register::<Batch<ReadUnsolicited>>();
     server.register::<Batch<ReadInitialCursor>>();
-    listing::register_queries(server);
+    server.register::<live::ReadActive>();
+    server.register::<window::ReadWindow>();
+    server.register::<Batch<summary::ReadState>>();
+    server.register::<Batch<summary::ReadSummary>>();
 }
 
 /// Checks, updates and scans the conversation lists of users.
 pub struct ConversationLists {
     shards: Shards,
     clock: Arc<dyn Clock>,
-    list_sizes: ListSizeCache,
     /// Direct conversations in shards that this node does not hold. One that was deleted since
     /// refuses messages itself.
     known_direct: Mutex<LruCache<ConversationId, ()>>,
-    /// Held while a request reads whole conversation lists, so that one account occupies one task
+    /// Held while a request reads many conversations, so that one account occupies one task
     /// with such work however many requests it sends.
     pub scan_locks: AccountLocks,
 }
@@ -161,7 +148,6 @@ impl ConversationLists {
         Self {
             shards,
             clock,
-            list_sizes: ListSizeCache::default(),
             known_direct: Mutex::new(LruCache::unbounded()),
             scan_locks: AccountLocks::default(),
         }
@@ -206,7 +192,8 @@ impl ConversationLists {
     }
 
     /// Checks that `sender` may write to `receiver` in their direct conversation `id`. If the
-    /// conversation is new, the receiver must exist and both lists must have capacity.
+    /// conversation is new, the receiver must exist. If it `is_unsolicited`, their list must also be
+    /// within its rate limit.
     ///
     /// # Errors
     /// `no_such_user`, `user_deleted`, `too_many_conversations`, or an error that prevented the check.
@@ -215,6 +202,7 @@ impl ConversationLists {
         id: ConversationId,
         sender: &UserId,
         receiver: &UserId,
+        is_unsolicited: bool,
     ) -> Result<(), Problem> {
         // If the conversation exists, so do its users.
         if self.direct_exists(id, sender).await? {
@@ -229,32 +217,29 @@ impl ConversationLists {
                 false => Err(Problem::from_code(ProblemCode::UserDeleted)),
             };
         }
-        let mut users = vec![sender.clone()];
-        if receiver != sender {
-            users.push(receiver.clone());
-        }
-        self.check_capacity(id, sender, &users, AddReason::DirectMessage).await
+        let users = Vec::from_iter(is_unsolicited.then(|| receiver.clone()));
+        let count = |added: UnsolicitedCount| added.direct;
+        self.check_rate(id, sender, &users, count, UNSOLICITED_DIRECT_MAX).await
     }
 
-    /// Checks that group `id` fits on the lists of `members` and of `by`, who creates the group or
-    /// adds them.
+    /// Checks that the user `by` may add `members` to group `id` now. Returns those who are new to it.
     ///
     /// # Errors
     /// `too_many_conversations`, or an error that prevented the check.
-    pub async fn check_group_list_capacity(
+    pub async fn check_group_rate(
         &self,
         id: ConversationId,
         by: &UserId,
         members: &BTreeSet<UserId>,
-    ) -> Result<(), Problem> {
-        let mut users = vec![by.clone()];
-        users.extend(members.iter().filter(|member| *member != by).cloned());
-        let _scan = self.scan_locks.lock(by).await;
-        let are_members = self.are_members(Recency::Monotonic, id, by, &users).await?;
-        let users = users.into_iter().zip(are_members);
+    ) -> Result<BTreeSet<UserId>, Problem> {
+        let others: Vec<UserId> = members.iter().filter(|member| *member != by).cloned().collect();
+        let are_members = self.are_members(Recency::Monotonic, id, by, &others).await?;
+        let others = others.into_iter().zip(are_members);
         let added: Vec<UserId> =
-            users.filter_map(|(user, is_member)| (!is_member).then_some(user)).collect();
-        self.check_capacity(id, by, &added, AddReason::AddedToGroup).await
+            others.filter_map(|(user, is_member)| (!is_member).then_some(user)).collect();
+        let count = |added: UnsolicitedCount| added.groups;
+        self.check_rate(id, by, &added, count, UNSOLICITED_GROUPS_MAX).await?;
+        Ok(added.into_iter().collect())
     }
 
     /// Returns whether each of `users` is a member of `id`. A membership that `viewer` [may not
@@ -273,22 +258,51 @@ impl ConversationLists {
         read_keys(&self.shards, recency, &read, users).await
     }
 
-    /// Adds a group to the lists of `members`.
-    pub async fn add_group_to_lists(&self, group: &GroupId, members: &BTreeSet<UserId>) {
-        let entry = |member: &UserId| (member.clone(), ListTarget::Group(group.clone()));
+    /// Adds a group to the lists of `members`. `unsolicited` is the result of
+    /// [`Self::check_group_rate`], or empty if the members or the application asked for it.
+    pub async fn add_group_to_lists(
+        &self,
+        group: &GroupId,
+        members: &BTreeSet<UserId>,
+        unsolicited: &BTreeSet<UserId>,
+    ) {
+        let entry = |user: &UserId| NewEntry {
+            user: user.clone(),
+            to: ListTarget::Group(group.clone()),
+            is_unsolicited: unsolicited.contains(user),
+        };
         let entries: Vec<_> = members.iter().map(entry).collect();
         self.add_to_lists(ConversationId::group(group), &entries).await;
     }
 
+    /// Adds a direct conversation to the lists of its two users.
+    pub async fn add_direct_to_lists(
+        &self,
+        sender: UserId,
+        receiver: UserId,
+        is_unsolicited: bool,
+    ) {
+        let id = ConversationId::direct(&sender, &receiver);
+        let to = ListTarget::Peer(receiver.clone());
+        let own = NewEntry { user: sender.clone(), to, is_unsolicited: false };
+        let other = NewEntry { user: receiver, to: ListTarget::Peer(sender), is_unsolicited };
+        self.add_to_lists(id, &[own, other]).await;
+    }
+
     /// Adds conversation `id` to the list of each user in `entries`. Updates that fail or time out
     /// are left to the shard's outbox.
-    pub async fn add_to_lists(&self, id: ConversationId, entries: &[(UserId, ListTarget)]) {
+    pub async fn add_to_lists(&self, id: ConversationId, entries: &[NewEntry]) {
         let all = async {
             for batch in entries.chunks(UPDATE_CONCURRENCY) {
-                let proposals = batch.iter().map(|(user, to)| {
+                let proposals = batch.iter().map(|NewEntry { user, to, is_unsolicited }| {
                     // The conversation's shard supplies the real change number through its outbox.
                     let joined = ChangeNumber(0);
-                    let add = UserCommand::AddToList { conversation: id, to: to.clone(), joined };
+                    let add = UserCommand::AddToList {
+                        conversation: id,
+                        to: to.clone(),
+                        joined,
+                        is_unsolicited: *is_unsolicited,
+                    };
                     self.shards.router().submit(user.slot(), proto::encode_user_command(user, &add))
                 });
                 join_all(proposals).await;
@@ -299,7 +313,8 @@ impl ConversationLists {
         }
     }
 
-    /// Returns the initial cursor of a new device in each of the user's conversations.
+    /// Returns where a new device starts. It names only the live conversations: in the others, the
+    /// start follows from the list's summaries.
     ///
     /// Normally this is the last acknowledged message. If the user has no other session, no other
     /// device will receive the pending messages, so the new one starts after the last message that
@@ -308,77 +323,63 @@ impl ConversationLists {
     /// In a shard without a leader the position is what a replica has applied, so the device may
     /// receive a few earlier messages. If no replica answers, the position is left to the device's
     /// connections: see [`history::DeviceStart`].
-    pub async fn initial_cursors(
-        &self,
-        user: &UserId,
-    ) -> Result<BTreeMap<ConversationId, Seq>, Problem> {
-        let list = self.shards.query(ReadUserList { user: user.clone() }).await?;
-        let ids: Vec<ConversationId> = list.entries.iter().map(|entry| entry.id).collect();
-        let is_only_device = !list.has_session;
-        let read = ReadInitialCursor { user: user.clone(), is_only_device };
+    ///
+    /// # Errors
+    /// If the user's shard is unavailable.
+    pub async fn device_starts(&self, user: &UserId) -> Result<DeviceStarts, Problem> {
         let _scan = self.scan_locks.lock(user).await;
-        let found = read_available(&self.shards, Recency::Linearizable, &read, &ids).await?;
-        let deferred =
-            if is_only_device { Device::START_AT_UNDELIVERED } else { Device::START_AT_SIGN_IN };
+        let recency = Recency::Linearizable;
+        let window =
+            ListWindow::read(&self.shards, user, Selection::Nothing, recency, Some(START_TIMEOUT))
+                .await?;
+        let is_only_device = !window.has_session;
+        let mut start = ListStart { is_only_device, deferred_slots: window.unavailable.clone() };
+        let ids = window.live.iter().map(|entry| entry.id);
+        let mut ids: Vec<ConversationId> = ids.filter(|id| !window.is_unavailable(*id)).collect();
+        if let Some(first_left_out) = ids.get(START_SEQS_MAX) {
+            start.deferred_slots.push(first_left_out.slot()..SLOTS);
+            ids.truncate(START_SEQS_MAX);
+        }
+        let read = ReadInitialCursor { user: user.clone(), is_only_device };
+        let found = read_available(&self.shards, window.remaining(recency), &read, &ids).await?;
         let mut starts = BTreeMap::new();
         let mut unread = Vec::new();
-        for (id, start) in ids.into_iter().zip(found) {
-            starts.insert(id, start.unwrap_or(deferred));
-            unread.extend(start.is_none().then_some(id));
+        for (id, seq) in ids.into_iter().zip(found) {
+            starts.insert(id, seq.unwrap_or(start.deferred_seq()));
+            unread.extend(seq.is_none().then_some(id));
         }
         let stale = read_available(&self.shards, Recency::Monotonic, &read, &unread);
         let stale =
             paced_timeout(STALE_START_TIMEOUT, stale).await.unwrap_or_else(|_| Ok(Vec::new()))?;
-        starts.extend(unread.into_iter().zip(stale).filter_map(|(id, start)| Some((id, start?))));
-        Ok(starts)
+        starts.extend(unread.into_iter().zip(stale).filter_map(|(id, seq)| Some((id, seq?))));
+        Ok(DeviceStarts { start_seqs: starts, list_start: Some(start) })
     }
 
-    /// Checks that `id` fits on the lists of `users`, and counts it there. `reason` applies to all of
-    /// them but `by`.
-    async fn check_capacity(
+    /// Checks that the `count` of each of the lists of `users` is below `limit`.
+    async fn check_rate(
         &self,
         id: ConversationId,
         by: &UserId,
         users: &[UserId],
-        reason: AddReason,
+        count: impl Fn(UnsolicitedCount) -> u64,
+        limit: u64,
     ) -> Result<(), Problem> {
-        for (user, size) in self.sizes_of(users).await? {
-            // Another request may have been admitted meanwhile.
-            let mut size = self.list_sizes.get(Instant::now(), &user).unwrap_or(size);
-            let reached =
-                size.reached_limit(if user == *by { AddReason::OwnAction } else { reason });
-            size.conversations += usize::from(reached.is_none());
-            self.list_sizes.insert(&user, size);
-            let Some((limit, what)) = reached else { continue };
+        let counts =
+            read_keys(&self.shards, Recency::Monotonic, &ReadUnsolicited {}, users).await?;
+        let now = self.clock.now();
+        for (user, added) in users.iter().zip(counts) {
             // The conversation may have been created through another node. A client that retries a
             // stored request must not receive a rejection.
-            if !self.is_member_now(id, by, &user).await? {
-                let detail = format!("{user} has reached the limit of {limit} {what}");
+            if count(added.at(now)) >= limit && !self.is_member_now(id, by, user).await? {
+                let detail = format!(
+                    "other users have added {user} to {limit} such conversations within a day; \
+                     try again tomorrow"
+                );
                 let problem = Problem::new(ProblemCode::TooManyConversations, detail);
-                return Err(problem.with_expected(limit as u64));
+                return Err(problem.with_expected(limit));
             }
         }
         Ok(())
-    }
-
-    /// Returns the size of the list of each of `users`, from the cache or from their shards.
-    async fn sizes_of(&self, users: &[UserId]) -> Result<Vec<(UserId, ListSize)>, Problem> {
-        let now = Instant::now();
-        let mut sizes = Vec::new();
-        let mut uncached = Vec::new();
-        for user in users {
-            match self.list_sizes.get(now, user) {
-                Some(size) => sizes.push((user.clone(), size)),
-                None => uncached.push(user.clone()),
-            }
-        }
-        let read = CountList { since: Timestamp(self.clock.now().0.saturating_sub(DAY_MS)) };
-        let counts = read_keys(&self.shards, Recency::Monotonic, &read, &uncached).await?;
-        let counted_at = Instant::now();
-        for (user, ListCounts { conversations, new_groups }) in uncached.into_iter().zip(counts) {
-            sizes.push((user, ListSize { conversations, new_groups, counted_at }));
-        }
-        Ok(sizes)
     }
 
     /// Like [`Self::are_members`], for one user in a linearizable read.
@@ -417,38 +418,23 @@ impl KeyRead for ReadIsMember {
     }
 }
 
-/// Counts the entries of a user's list, and the groups among them that were added after `since`.
+/// Reads what other users have lately added to a user's list.
 #[derive(Clone, Serialize, Deserialize)]
-struct CountList {
-    since: Timestamp,
-}
+struct ReadUnsolicited {}
 
-/// The answer to [`CountList`].
-#[derive(Serialize, Deserialize)]
-struct ListCounts {
-    conversations: usize,
-    new_groups: usize,
-}
-
-impl KeyRead for CountList {
-    const NAME: &'static str = "list_sizes";
-    const IS_BACKGROUND: bool = true;
-    const KEYS_PER_YIELD: usize = 2;
-    const KEYS_PER_QUERY: usize = 16;
+impl KeyRead for ReadUnsolicited {
+    const NAME: &'static str = "list_unsolicited";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 1024;
     type Key = UserId;
-    type Value = ListCounts;
+    type Value = UnsolicitedCount;
 
     fn slot(&self, user: &UserId) -> u16 {
         user.slot()
     }
 
-    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<ListCounts, StoreError> {
-        let entries = replica.list_entries(user)?;
-        let groups = entries.iter().filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
-        Ok(ListCounts {
-            conversations: entries.len(),
-            new_groups: groups.filter(|(_, entry)| entry.at > self.since).count(),
-        })
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<UnsolicitedCount, StoreError> {
+        Ok(replica.list_head(user)?.unsolicited)
     }
 }
 
@@ -472,9 +458,11 @@ impl KeyRead for ReadInitialCursor {
     }
 
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Seq, StoreError> {
-        match self.is_only_device {
-            true => history::delivered_up_to(replica, *id, &self.user),
-            false => Ok(replica.head(*id)?.map_or(Seq(0), |head| head.last_seq)),
+        if self.is_only_device
+            && let Some(view) = replica.view(*id, &[&self.user])?
+        {
+            return history::delivered_up_to(replica, *id, &view, &self.user);
         }
+        Ok(replica.head(*id)?.map_or(Seq(0), |head| head.last_seq))
     }
 }

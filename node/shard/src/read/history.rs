@@ -41,8 +41,7 @@ pub(crate) use lookup::{QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, resolve_name};
 pub use lookup::{SESSION_STALENESS_MAX, catch_up, find_account};
 pub use send_counters::{SendCounters, device_ids};
 pub use seq_ranges::SeqRanges;
-pub(crate) use unread::delivered_up_to;
-pub use unread::{CountFor, UNREAD_MAX, Unread, unread_count};
+pub use unread::{UnreadMessages, delivered_up_to, unread_messages};
 pub use user_content::{Participation, SentMessages, conversations_ever_joined};
 
 use crate::problems;

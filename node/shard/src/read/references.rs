@@ -20,7 +20,10 @@ const PAGE_ROWS: usize = 1024;
 pub enum Reference {
     /// The user has an account, whose list has the conversation.
     Member(UserId, ConversationId, ListTarget),
-    /// The conversation has reached this seq, at which a device or push registration of the user is.
+    /// What the user's list says of the conversation is true.
+    ListEntry(UserId, ConversationId),
+    /// The conversation has reached this seq, at which a device, push registration or list entry of
+    /// the user is.
     DeliveryCursor(UserId, ConversationId, Seq),
     /// The asset is granted to the conversation.
     Attachment(AssetId, ConversationId),
@@ -30,9 +33,9 @@ impl Reference {
     /// Returns the slots of both ends.
     pub fn slots(&self) -> [u16; 2] {
         match self {
-            Self::Member(user, id, _) | Self::DeliveryCursor(user, id, _) => {
-                [user.slot(), id.slot()]
-            }
+            Self::Member(user, id, _)
+            | Self::ListEntry(user, id)
+            | Self::DeliveryCursor(user, id, _) => [user.slot(), id.slot()],
             Self::Attachment(asset, id) => [asset.slot(), id.slot()],
         }
     }
@@ -83,9 +86,11 @@ impl Query for ListReferences {
             let parsed = keys::parse(&key).map_err(corrupt_row)?;
             from = match parsed {
                 // Most rows are of these kinds. Skip all of them in the slot.
-                Key::Message(..) | Key::MessageRef(..) | Key::Change(..) | Key::Reply(..) => {
-                    keys::prefix_end(&key[..3])
-                }
+                Key::Message(..)
+                | Key::UnreadBlock(..)
+                | Key::MessageRef(..)
+                | Key::Change(..)
+                | Key::Reply(..) => keys::prefix_end(&key[..3]),
                 _ => [&key[..], &[0]].concat().into(),
             };
             collect(shard, parsed, &value, &mut found)?;
@@ -118,6 +123,11 @@ fn collect(
             let starts = row::decode_device(value).map_err(corrupt_row)?.start_seqs.into_iter();
             let starts = starts.filter(|(_, seq)| !Device::is_deferred_start(*seq));
             found.extend(starts.map(|(id, seq)| Reference::DeliveryCursor(user.clone(), id, seq)));
+        }
+        Key::ListEntry(user, id) => {
+            let seq = row::decode_list_entry(value).map_err(corrupt_row)?.highest_seq();
+            found.push(Reference::ListEntry(user.clone(), id));
+            found.extend((seq > Seq(0)).then_some(Reference::DeliveryCursor(user, id, seq)));
         }
         Key::PushMark(user, _, id) => {
             let seq = row::decode_push_mark(value).map_err(corrupt_row)?;

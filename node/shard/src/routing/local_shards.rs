@@ -31,7 +31,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::router::SlotOwners;
-use crate::state::{ShardListener, ShardReader};
+#[cfg(any(test, doc, feature = "testing"))]
+use crate::read::conversation_lists::SHORT_LIST_MAX;
+use crate::state::{ActiveIndex, ActivityChange, ShardListener, ShardReader};
 use local_tables::LocalTables;
 
 /// Read access to one shard of this node. Cheap to clone.
@@ -48,10 +50,18 @@ struct LocalShardState {
     released: Arc<AtomicBool>,
     applied_index: AtomicU64,
     growth_bytes: AtomicI64,
+    active: ActiveIndex,
+    short_list_max: usize,
 }
 
 impl LocalShard {
-    fn new(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>, index: u64) -> Self {
+    fn new(
+        group: GroupId,
+        slots: Range<u16>,
+        tables: Arc<dyn Tables>,
+        index: u64,
+        short_list_max: usize,
+    ) -> Self {
         let released = Arc::new(AtomicBool::new(false));
         let guarded = LocalTables::new(tables, slots.clone(), Arc::clone(&released));
         let reader = ShardReader::new(Arc::new(guarded));
@@ -64,13 +74,15 @@ impl LocalShard {
             released,
             applied_index,
             growth_bytes,
+            active: ActiveIndex::default(),
+            short_list_max,
         }))
     }
 
     /// Creates a shard that is never released.
     #[cfg(any(test, feature = "testing"))]
     pub fn for_test(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>) -> Self {
-        Self::new(group, slots, tables, 1)
+        Self::new(group, slots, tables, 1, SHORT_LIST_MAX)
     }
 
     /// Returns the shard's Raft group.
@@ -93,6 +105,20 @@ impl LocalShard {
     /// created. The shard's leader adds them to the size that it last scanned.
     pub fn growth_bytes(&self) -> i64 {
         self.0.growth_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the shard's active conversations. The first call reads them from the tables.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub fn active_index(&self) -> Result<&ActiveIndex, store::StoreError> {
+        self.0.active.load(&self.0.reader, self.slots())?;
+        Ok(&self.0.active)
+    }
+
+    /// Returns the length up to which a conversation list is read whole.
+    pub(crate) fn short_list_max(&self) -> usize {
+        self.0.short_list_max
     }
 
     /// Returns whether the shard has since been split, replaced or moved away.
@@ -129,6 +155,7 @@ struct Shared {
     node: NodeId,
     tables: Arc<dyn Tables>,
     owners: SlotOwners,
+    short_list_max: usize,
     state: RwLock<State>,
     /// For each group, the start time of the latest read barrier that succeeded. It bounds how
     /// stale this node's reads of the group can be.
@@ -173,13 +200,20 @@ impl State {
 }
 
 impl LocalShards {
-    /// Creates the set of `node`, which serves no shard yet.
-    pub fn new(node: NodeId, tables: Arc<dyn Tables>, owners: SlotOwners) -> Self {
+    /// Creates the set of `node`, which serves no shard yet. `short_list_max` is [`SHORT_LIST_MAX`],
+    /// except in the simulator.
+    pub fn new(
+        node: NodeId,
+        tables: Arc<dyn Tables>,
+        owners: SlotOwners,
+        short_list_max: usize,
+    ) -> Self {
         let changed = watch::Sender::new(());
         Self(Arc::new(Shared {
             node,
             tables,
             owners,
+            short_list_max,
             state: Default::default(),
             last_barriers: Default::default(),
             changed,
@@ -239,7 +273,15 @@ impl LocalShards {
     pub(crate) fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
         let owner = self.0.owners.owner(slot)?;
         let is_elsewhere = self.0.state.read().placed.get(&owner) == Some(&false);
-        is_elsewhere.then(|| LocalShard::new(owner, 0..chat::SLOTS, Arc::clone(&self.0.tables), 0))
+        is_elsewhere.then(|| {
+            LocalShard::new(
+                owner,
+                0..chat::SLOTS,
+                Arc::clone(&self.0.tables),
+                0,
+                self.0.short_list_max,
+            )
+        })
     }
 
     /// Returns the shards that this node serves, by group id.
@@ -298,7 +340,8 @@ impl LocalShards {
             let is_placed = parent.is_some_and(|parent| state.is_served(parent));
             state.placed.insert(group, is_placed);
         }
-        let shard = LocalShard::new(group, slots, Arc::clone(&self.0.tables), index);
+        let shard =
+            LocalShard::new(group, slots, Arc::clone(&self.0.tables), index, self.0.short_list_max);
         state.replicas.insert(group, shard).inspect(LocalShard::release);
         drop(state);
         self.0.changed.send_replace(());
@@ -306,6 +349,11 @@ impl LocalShards {
 }
 
 impl ShardListener for LocalShards {
+    fn on_activity(&self, group: GroupId, changes: &[ActivityChange]) {
+        let shard = self.0.state.read().replicas.get(&group).cloned();
+        shard.inspect(|shard| shard.0.active.apply(changes));
+    }
+
     fn on_resized(&self, group: GroupId, bytes: i64) {
         if let Some(shard) = self.0.state.read().replicas.get(&group) {
             shard.0.growth_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -353,7 +401,7 @@ mod tests {
         batch.put(keys::applied(group), row::encode_applied(&applied));
         tables.write(batch).expect("in memory");
         // The config places the shard on another node.
-        let local = LocalShards::new(NodeId(9), tables, SlotOwners::default());
+        let local = LocalShards::new(NodeId(9), tables, SlotOwners::default(), SHORT_LIST_MAX);
         local.on_started(group, 0..chat::SLOTS, 5);
         local.0.state.write().placed.insert(group, true);
         local.apply_config(&bootstrapped().expect("a config"));

@@ -206,6 +206,11 @@ mod tests {
             muted: bool,
             pinned: bool,
             archived: bool,
+            version: chat::ListVersion,
+            summary: Option<chat::EntrySummary>,
+            behind: Vec<chat::DeviceId>,
+            device_starts: std::collections::BTreeMap<chat::ListVersion, chat::Seq>,
+            notified: chat::Seq,
         }
         let to = ListTarget::Group("team".parse().expect("a valid id"));
         let entry = ConversationListEntry::new(to, Timestamp(7), ChangeNumber(3));

@@ -102,6 +102,7 @@ impl ApplyRun {
         time_slice: Option<Duration>,
     ) -> Result<(), FatalError> {
         self.now = Instant::now();
+        self.pending.index = entry.index;
         while let Some(bytes) = entry.commands.pop_front() {
             if runtime::upgrade::is_simulated_command(&bytes) {
                 entry.responses.extend(entry.wants_outcomes.then_some(Response::Empty));

@@ -1,9 +1,12 @@
 //! Writes the rows that hold, refer to or index the content of messages after a command has changed
 //! it (decision 0094).
 
+use std::collections::BTreeSet;
+
 use chat::{
     Change, ChangeKind, ChangeNumber, ChangeWriteSet, ConversationHead, ConversationId,
-    ExpiryWriteSet, MessagePatch, MessageWithPatch, PrefetchedRows, Seq, WriteSet,
+    ExpiryWriteSet, MessagePatch, MessageWithPatch, PrefetchedRows, Seq, UnreadBlock, UserId,
+    WriteSet,
 };
 use proto::keys::{self, EditableField};
 use proto::row::{self, StoredChange, TextSource};
@@ -11,7 +14,7 @@ use raft::FatalError;
 use store::tables::Tables;
 
 use super::pending_batch::PendingBatch;
-use super::prefetch::read_change;
+use super::prefetch::{read_change, read_current_row};
 use super::threads;
 
 /// Adds the rows of one conversation to a batch.
@@ -31,12 +34,42 @@ impl ContentWriter<'_> {
     ) -> Result<(), FatalError> {
         if let Some(message) = &writes.message {
             threads::record_reply(self.tables, self.pending, self.head, message, true)?;
+            if message.seq > self.head.imported {
+                self.update_unread_block(message.seq, |block| block.push(message))?;
+            }
         }
         if let Some(written) = &writes.change {
             self.record_change(written, prefetched)?;
         }
         if let Some(expired) = &writes.expired {
             self.record_expiry(expired, &prefetched.expiring)?;
+        }
+        Ok(())
+    }
+
+    /// Records the mentions that an edit has given message `seq`.
+    pub(super) fn record_mentions(
+        &mut self,
+        seq: Seq,
+        mentions: &BTreeSet<UserId>,
+    ) -> Result<(), FatalError> {
+        self.update_unread_block(seq, |block| block.set_mentions(seq, mentions))
+    }
+
+    /// Changes the block of the unread index that has `seq`.
+    fn update_unread_block(
+        &mut self,
+        seq: Seq,
+        change: impl FnOnce(&mut UnreadBlock),
+    ) -> Result<(), FatalError> {
+        let key = keys::unread_block(self.id, UnreadBlock::number_of(seq));
+        let stored = read_current_row(self.tables, self.pending, &key, row::decode_unread_block)?;
+        let existed = stored.is_some();
+        let mut block = stored.unwrap_or_default();
+        change(&mut block);
+        let value = row::encode_unread_block(block);
+        if existed || value.is_some() {
+            self.pending.uncached_rows.insert(key, value);
         }
         Ok(())
     }
@@ -126,9 +159,12 @@ impl ContentWriter<'_> {
         Ok(())
     }
 
-    /// Removes a message whose content is erased from the indexes of attachments and threads.
+    /// Removes a message whose content is erased from the indexes of attachments, unread messages and
+    /// threads.
     fn unindex(&mut self, original: &MessageWithPatch) -> Result<(), FatalError> {
         self.pending.erase_content(original);
+        let seq = original.message.seq;
+        self.update_unread_block(seq, |block| block.remove(seq))?;
         threads::record_reply(self.tables, self.pending, self.head, &original.message, false)
     }
 }

@@ -166,13 +166,18 @@ pub trait ShardListener: Send + Sync {
         let _ = (group, ranges);
     }
 
+    /// Receives which conversations a batch made active or dormant, before its events.
+    fn on_activity(&self, group: GroupId, changes: &[super::ActivityChange]) {
+        let _ = (group, changes);
+    }
+
     /// Called with the bytes of the messages that a batch stored, less the content that it erased.
     fn on_resized(&self, group: GroupId, bytes: i64) {
         let _ = (group, bytes);
     }
 
     /// Called once all events up to log `index` have been published. `conversations` are those that
-    /// the last batch changed, added to a user's list or removed from one.
+    /// the last batch changed, or whose entry in a user's list it changed.
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         let _ = (group, index, conversations);
     }
@@ -205,6 +210,7 @@ pub trait ShardListener: Send + Sync {
 
 /// Independent listeners, each of which receives every call, in list order. All of them have the
 /// events of a batch before any learns that it is applied.
+#[deny(clippy::missing_trait_methods, reason = "it must pass on every call")]
 impl ShardListener for Vec<Box<dyn ShardListener>> {
     fn on_events(&self, events: &[ShardEvent]) {
         self.iter().for_each(|listener| listener.on_events(events));
@@ -216,6 +222,10 @@ impl ShardListener for Vec<Box<dyn ShardListener>> {
 
     fn on_no_ops(&self, group: GroupId, ranges: &[super::NoOpRange]) {
         self.iter().for_each(|listener| listener.on_no_ops(group, ranges));
+    }
+
+    fn on_activity(&self, group: GroupId, changes: &[super::ActivityChange]) {
+        self.iter().for_each(|listener| listener.on_activity(group, changes));
     }
 
     fn on_resized(&self, group: GroupId, bytes: i64) {

@@ -19,6 +19,7 @@ use store::tables::Tables;
 use super::applied::{FeedBounds, OutboxCounters};
 use super::cache::{CacheWeight, DEFAULT_CACHE_BYTES, RowCache, capacities};
 use super::content::ContentWriter;
+use super::conversation_lists::{self, PrefetchedList};
 use super::event::{Audience, ShardEvent};
 use super::metering::MeteredTables;
 use super::pending_batch::PendingBatch;
@@ -33,6 +34,8 @@ const QUICK_LOADS_MAX: usize = 4;
 pub(super) struct CachedConversation {
     pub(super) state: Option<Conversation>,
     blocks: Blocks,
+    /// Whether it is known to be active, with no round of deactivation running.
+    pub(super) is_active: bool,
     /// Built when an event first needs it; invalidated when the members or the group name change.
     audience: Option<Arc<Audience>>,
 }
@@ -62,7 +65,7 @@ impl CacheWeight for CachedUser {
                 1 + push.notifications.len() + push.notified_seqs.len() + push.dead_letters.len()
             });
             let nested = starts.sum::<usize>() + pushes.sum::<usize>();
-            user.devices.len() + user.conversations.len() + user.blocks.len() + nested
+            user.devices.len() + user.blocks.len() + nested
         };
         1 + self.state.as_ref().map_or(0, rows)
     }
@@ -171,6 +174,11 @@ impl CommandExecutor {
             proto::Command::Import { id, after, messages } => {
                 self.apply_import(id, after, at, messages, pending)?
             }
+            proto::Command::SetActivity { id, step } => {
+                let cached = load_conversation(&mut self.conversations, &*self.tables, id)?;
+                conversation_lists::set_activity(&*self.tables, pending, id, cached, step)?;
+                Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
+            }
             proto::Command::User { user, command } => {
                 self.apply_user_command(user, at, &command, pending)?
             }
@@ -256,6 +264,9 @@ impl CommandExecutor {
             self.targets.prefetch(source, state, &command, &mut prefetched)?;
         }
         let members_before = cached.state.as_ref().map(|state| state.members.len());
+        // The conversion of 0.1 builds the unread index from the messages as they were sent.
+        let is_of_0_1 = matches!(&command, Command::Change(change)
+            if matches!(&change.op, chat::MessageOp::Edit(edit) if edit.stores_unchanged));
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
         pending.is_no_op =
             applied.event.is_none() && applied.outbox.is_empty() && applied.writes.is_empty();
@@ -285,7 +296,14 @@ impl CommandExecutor {
         }
         pending.record_conversation(id, &applied.writes, dedup_key);
         if let Some(Conversation { head, .. }) = &cached.state {
-            ContentWriter { tables, pending, id, head }.record(&applied.writes, &prefetched)?;
+            let mut content = ContentWriter { tables, pending, id, head };
+            content.record(&applied.writes, &prefetched)?;
+            if let Some(written) = applied.writes.change.as_ref().filter(|_| !is_of_0_1)
+                && let ChangeKind::Edited { seq, metadata, .. } = &written.change.kind
+                && let Some(mentions) = &metadata.mentions
+            {
+                content.record_mentions(*seq, mentions)?;
+            }
             if let chat::ConversationKind::Group { group, .. } = &head.kind
                 && (members_before.is_none() || head.deleted && applied.writes.head)
             {
@@ -297,7 +315,8 @@ impl CommandExecutor {
         if !planted::bug(planted::Bug::OutboxNotDrained) {
             pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
         }
-        record_activation(&applied, pending);
+        conversation_lists::record_activity(tables, pending, id, cached, &applied.writes)?;
+        record_end_of_passivity(&applied, pending);
         record_blocks(cached, &applied, pending);
         if let Some(Event::GroupDeleted { .. }) = applied.event {
             pending.uncached_rows.insert(proto::keys::group_info(id), None);
@@ -323,6 +342,8 @@ impl CommandExecutor {
         let cached = load_user(&mut self.users, &*self.tables, &id)?;
         let rows_before = pending.encoded_rows();
         let before = cached.state.as_ref().map(chat::UserSummary::from);
+        let load_list = |user| PrefetchedList::load(&*self.tables, pending, &id, user, command);
+        let list = cached.state.as_mut().map(load_list).transpose()?;
         let applied = chat::apply_user(&mut cached.state, at, command, name_taken);
         let after = cached.state.as_ref().filter(|_| applied.writes.account);
         pending
@@ -339,10 +360,13 @@ impl CommandExecutor {
                 pending.events.push(ShardEvent::PushStateChanged(id.clone()));
             }
         }
+        let list = list.zip(cached.state.as_mut());
+        let has_changed_list = list.is_some_and(|(list, user)| list.store(pending, &id, user));
         if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
             self.remove_key_backup(&id, pending)?;
         }
         pending.is_no_op = applied.event.is_none()
+            && !has_changed_list
             && applied.writes == chat::UserWriteSet::default()
             && pending.encoded_rows() == rows_before;
         pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
@@ -459,7 +483,7 @@ pub(super) fn record_pending_cleanup(id: &UserId, user: &User, pending: &mut Pen
 }
 
 /// Has presence watches of a sender checked again if their message ended a passive membership.
-fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
+fn record_end_of_passivity(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
     if let Some(message) = &applied.writes.message
         && !applied.writes.members.is_empty()
         && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::AddToList { .. }))
@@ -472,9 +496,13 @@ fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
 
 /// Returns whether a command may have left `user` with a notification to commit or send.
 fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
+    let may_need_push = |entry: &chat::ConversationListEntry| {
+        entry.summary.is_none_or(|summary| entry.notified < summary.last_seq)
+    };
+    let entry = applied.writes.list_entry.and_then(|id| user.conversations.get(&id));
     !user.pushes.is_empty()
         && (applied.writes.push != chat::PushWriteSet::default()
-            || applied.writes.list_entry.is_some()
+            || entry.is_some_and(may_need_push)
             || matches!(applied.event, Some(chat::UserEvent::StateChanged { .. })))
 }
 
@@ -508,6 +536,7 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
     match command {
         proto::Command::Conversation { id, .. }
         | proto::Command::Import { id, .. }
+        | proto::Command::SetActivity { id, .. }
         | proto::Command::RaiseGrantEpoch { conversation: id, .. } => Some(id.slot()),
         proto::Command::User { user, .. }
         | proto::Command::Storage { user, .. }
@@ -530,7 +559,7 @@ fn load_conversation<'a>(
 ) -> Result<&'a mut CachedConversation, FatalError> {
     conversations.load(&id, || {
         let (state, blocks) = load::conversation(tables, id)?;
-        Ok(CachedConversation { state, blocks, audience: None })
+        Ok(CachedConversation { state, blocks, is_active: false, audience: None })
     })
 }
 

@@ -346,9 +346,13 @@ impl AtomicUnit {
             Key::MessagePatch(id, seq) | Key::EditedField(id, seq, _) => {
                 Some(Self::Patch(*id, *seq))
             }
-            Key::User(user) | Key::Device(user, _) | Key::ListEntry(user, _) => {
-                Some(Self::User(user.clone()))
-            }
+            Key::User(user)
+            | Key::Device(user, _)
+            | Key::ListEntry(user, _)
+            | Key::ListIndex(user, ..)
+            | Key::ListChange(user, ..)
+            | Key::DeviceBacklog(user, ..)
+            | Key::ListHead(user) => Some(Self::User(user.clone())),
             _ => None,
         }
     }

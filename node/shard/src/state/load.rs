@@ -1,5 +1,5 @@
-//! Loads the conversations and users that `chat` operates on from table rows. Each is read in a
-//! single scan, so it is consistent.
+//! Loads the conversations and users that `chat` operates on from table rows. A conversation is
+//! read in a single scan, so it is consistent. Only the state machine loads a user.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,11 @@ use proto::row;
 use store::StoreError;
 use store::tables::{Direction, KeyRange, Row, Tables};
 
-/// Maximum rows per scan. Far above what the limits on members, cursors and the entries of a
-/// user's conversation list allow; it only stops a corrupt table from exhausting memory.
+/// Maximum rows per scan. Far above what the limits on members and cursors allow;
+/// it only stops a corrupt table from exhausting memory.
 pub(super) const ROWS_MAX: usize = 1 << 20;
 
 const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::DEVICES_MAX);
-const _: () = assert!(
-    ROWS_MAX > 4 * chat::limits::LIST_ENTRIES_MAX * (1 + chat::limits::REGISTRATIONS_MAX),
-    "each conversation needs a list entry and one push mark per registration"
-);
 
 /// Loads a conversation's state without its messages, and its blocks, which may exist without it.
 pub(super) fn conversation(
@@ -75,13 +71,17 @@ pub(super) fn conversation(
     }
 }
 
-/// Loads a user's complete state.
+/// Loads a user's state, without the entries of their conversation list.
 pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, StoreError> {
-    let rows = scan_all(tables, keys::user_range(id))?;
+    let [before_list, after_list] = keys::user_state_ranges(id);
+    let mut rows = scan_all(tables, before_list)?;
+    if !rows.is_empty() {
+        rows.extend(scan_all(tables, after_list)?);
+    }
     let mut account = None;
     let mut settings = row::Settings::default();
     let mut devices = BTreeMap::new();
-    let mut conversations = BTreeMap::new();
+    let mut list = chat::ListHead::default();
     let mut registrations = Vec::new();
     let mut blocks = BTreeMap::new();
     for (key, value) in rows {
@@ -100,10 +100,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
             Key::BlockListEntry(_, other) => {
                 blocks.insert(other, row::decode_block_list_entry(&value).map_err(corrupt_row)?);
             }
-            Key::ListEntry(_, conversation) => {
-                conversations
-                    .insert(conversation, row::decode_list_entry(&value).map_err(corrupt_row)?);
-            }
+            Key::ListHead(_) => list = row::decode_list_head(&value).map_err(corrupt_row)?,
             other => return Err(unexpected_key(&other)),
         }
     }
@@ -128,7 +125,8 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
         device_last_seen: account.devices_last_seen,
         cleanup: account.cleanup,
         devices,
-        conversations,
+        list,
+        conversations: BTreeMap::new(),
         blocks,
         pushes: self::push_registrations(&registrations)?,
     }))

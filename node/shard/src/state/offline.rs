@@ -1,20 +1,24 @@
 //! Reads, copies and deletes whole replicas that are not running, for restore, repair and disaster
 //! recovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::keys;
+use chat::{ConversationId, ConversationListEntry, Seq, UserCommand, UserId};
+use proto::row::Activity;
+use proto::{ActivityStep, keys, row};
 use raft::{
     AppliedState, CommittedEntry, CommittedPayload, FatalError, GroupId, Position, RowReader as _,
     StateMachine as _,
 };
-use store::Journal;
 use store::tables::{Batch, KeyRange, Tables};
+use store::{Journal, StoreError};
 
+use super::ShardReader;
 use super::applied::{self, AppliedRow, FeedBounds};
+use super::conversation_lists::entry_changes;
 use super::install::BATCH_BYTES_MAX;
 use super::snapshot_view::SnapshotView;
 use super::state_machine::ShardStateMachine;
@@ -121,6 +125,144 @@ pub fn copy_rows(
         target.write(batch)?;
     }
     Ok(())
+}
+
+/// Makes conversation lists agree with conversations of another age, after a restore or a merge of
+/// shards. `tables` must have every slot.
+///
+/// A conversation becomes active unless each member has its current summary. An entry that is ahead of
+/// its conversation is set back.
+pub fn reconcile_lists(tables: &Arc<dyn Tables>) -> Result<(), StoreError> {
+    let reader = ShardReader::new(Arc::clone(tables));
+    for_each_outdated_conversation(&reader, |id| {
+        let mut batch = Batch::new();
+        batch.put(keys::activity(id), row::encode_activity(Activity::Active));
+        tables.write(batch)
+    })?;
+    for_each_list_entry(&reader, |user, id, entry| reconcile_entry(&reader, user, id, entry))?;
+    tables.flush()
+}
+
+/// Like [`reconcile_lists`], for shards that go on with their logs, each of which may have lost its end.
+/// Returns the commands to append. `unapplied` are those in the logs that `tables` lack.
+pub fn list_repairs(
+    tables: &Arc<dyn Tables>,
+    unapplied: impl IntoIterator<Item = proto::Command>,
+) -> Result<Vec<Bytes>, StoreError> {
+    let reader = ShardReader::new(Arc::clone(tables));
+    let (mut conversations, mut entries) = (BTreeSet::new(), BTreeSet::new());
+    for command in unapplied {
+        match command {
+            proto::Command::SetActivity { id, .. } => _ = conversations.insert(id),
+            proto::Command::Conversation {
+                id,
+                command: chat::Command::RemoveMember { member, .. },
+            } => {
+                entries.insert((member, id));
+            }
+            proto::Command::User {
+                user,
+                command: UserCommand::UpdateSummary { conversation, .. },
+            } => {
+                entries.insert((user, conversation));
+            }
+            _ => {}
+        }
+    }
+    for_each_outdated_conversation(&reader, |id| {
+        conversations.insert(id);
+        Ok(())
+    })?;
+    for_each_list_entry(&reader, |user, id, entry| {
+        let member = reader.member(id, user)?;
+        if member.is_none_or(|member| member.joined_change < entry.joined) {
+            entries.insert((user.clone(), id));
+        }
+        Ok(())
+    })?;
+    conversations.extend(entries.iter().map(|(_, id)| *id));
+    let discard = |(user, conversation)| {
+        proto::encode_user_command(&user, &UserCommand::DiscardSummary { conversation })
+    };
+    let activate = |id| proto::Command::SetActivity { id, step: ActivityStep::Activate }.encode();
+    Ok(entries.into_iter().map(discard).chain(conversations.into_iter().map(activate)).collect())
+}
+
+/// Visits the dormant conversations of which some member lacks the current summary.
+fn for_each_outdated_conversation(
+    reader: &ShardReader,
+    mut visit: impl FnMut(ConversationId) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    for slot in reader.occupied_slots(0..chat::SLOTS) {
+        for id in reader.conversations_in_slot(slot)? {
+            if reader.activity(id)? != Some(Activity::Active) && !has_current_summaries(reader, id)?
+            {
+                visit(id)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn for_each_list_entry(
+    reader: &ShardReader,
+    mut visit: impl FnMut(&UserId, ConversationId, &ConversationListEntry) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    const PAGE_ENTRIES: usize = 1024;
+    for slot in reader.occupied_slots(0..chat::SLOTS) {
+        let mut from = String::new();
+        while let Some(user) = reader.first_user(slot, &from)? {
+            let mut after = None;
+            while let page = reader.list_entries(&user, after, PAGE_ENTRIES)?
+                && let Some((last, _)) = page.last()
+            {
+                after = Some(*last);
+                page.iter().try_for_each(|(id, entry)| visit(&user, *id, entry))?;
+            }
+            // No id has this byte, and it sorts after the terminator of the user's own keys.
+            from = format!("{user}\u{1}");
+        }
+    }
+    Ok(())
+}
+
+fn has_current_summaries(reader: &ShardReader, id: ConversationId) -> Result<bool, StoreError> {
+    if reader.head(id)?.is_none_or(|head| head.is_channel()) {
+        return Ok(true);
+    }
+    let mut sums = BTreeSet::new();
+    for user in reader.members(id)?.keys() {
+        let summary = reader.list_entry(user, id)?.and_then(|entry| entry.summary);
+        let Some(summary) = summary else { return Ok(false) };
+        sums.insert(summary.position_sum);
+    }
+    let current = reader.conversation(id)?.map(|conversation| conversation.position_sum());
+    Ok(sums.into_iter().all(|sum| Some(sum) == current))
+}
+
+fn reconcile_entry(
+    reader: &ShardReader,
+    user: &UserId,
+    id: ConversationId,
+    stored: &ConversationListEntry,
+) -> Result<(), StoreError> {
+    let mut entry = stored.clone();
+    entry.rewind(reader.head(id)?.map_or(Seq(0), |head| head.last_seq));
+    let mut batch = Batch::new();
+    match reader.member(id, user)? {
+        Some(member) => entry.joined = entry.joined.min(member.joined_change),
+        // No new summary would ever replace this one.
+        None if entry.summary.take().is_some() => {
+            let mut head = reader.list_head(user)?;
+            head.unread.remove(stored.counted_unread());
+            batch.put(keys::list_head(user), row::encode_list_head(&head));
+        }
+        None => {}
+    }
+    for (key, value) in entry_changes(user, id, Some(stored), Some(&entry)) {
+        super::pending_batch::put_or_delete(&mut batch, key, value);
+    }
+    if batch.is_empty() { Ok(()) } else { reader.tables.write(batch) }
 }
 
 /// Applies all entries of the group's log that `tables` lack, committed or not.

@@ -19,11 +19,6 @@
 //! left. The membership check in the conversation's own log still refuses access. The same can
 //! happen if a member is removed soon after `synod recover` lost changes of the conversation,
 //! because their numbers are reused.
-//!
-//! A full list refuses the addition. By then the client that started the conversation has had its
-//! response, so only operators are notified. List capacity is therefore checked beforehand
-//! (`shard::read::conversation_lists`), and only conversations started concurrently can hit the limit
-//! here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -228,7 +223,7 @@ impl Outbox {
                     // All finished items at once, so that one scan replaces them.
                     let others = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
                     for (number, op, result) in std::iter::once(first).chain(others) {
-                        // Any outcome completes the item, even a refusal (unknown user, full list).
+                        // Any outcome completes the item, even a refusal (unknown user, full block list).
                         if let Ok(outcome) = result {
                             report_refused_list_entry(&op, &outcome);
                             progress.pending.remove(&number);
@@ -316,10 +311,9 @@ impl Outbox {
             }
             OutboxOp::AddToList { user, conversation, to } => {
                 let (joined, _) = self.membership_bounds(user, *conversation)?;
-                (
-                    user,
-                    UserCommand::AddToList { conversation: *conversation, to: to.clone(), joined },
-                )
+                let conversation = *conversation;
+                let to = to.clone();
+                (user, UserCommand::AddToList { conversation, to, joined, is_unsolicited: false })
             }
             OutboxOp::ListBlock { user, other, entry, .. } => {
                 (user, UserCommand::ListBlock { other: other.clone(), entry: *entry })
@@ -370,12 +364,11 @@ fn corrupt_row(error: proto::DecodeError) -> FatalError {
     FatalError::new(format!("corrupt row while reading the outbox: {error}"))
 }
 
-/// Counts and logs a refused addition, which leaves a conversation missing from a member's list.
+/// Logs a refused addition, which leaves a conversation missing from a member's list.
 fn report_refused_list_entry(op: &OutboxOp, outcome: &Outcome) {
     if let (OutboxOp::AddToList { user, conversation, .. }, Outcome::Refused(refusal)) =
         (op, outcome)
     {
-        metrics::counter!("synod_conversations_unlisted_total").increment(1);
         tracing::warn!(%user, %conversation, %refusal, "cannot add a conversation to a member's list: the member will not be notified of it");
     }
     if let (OutboxOp::ListBlock { user, other, .. }, Outcome::Refused(refusal)) = (op, outcome) {

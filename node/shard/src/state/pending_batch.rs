@@ -19,6 +19,7 @@ use raft::GroupId;
 use store::tables::Batch;
 
 use super::NoOpRange;
+use super::active_index::ActivityChange;
 use super::applied::OutboxCounters;
 use super::asset_state::PendingAssetWrites;
 use super::cache::RowCache;
@@ -37,6 +38,8 @@ pub(super) struct OutboxPosition {
 /// The effects of the entries applied so far in one batch, not yet written to the tables.
 #[derive(Default)]
 pub(super) struct PendingBatch {
+    /// The log index of the entry that is being applied.
+    pub(super) index: u64,
     /// The writes that are already encoded.
     encoded: Batch,
     /// Patches without their edited fields.
@@ -65,7 +68,8 @@ pub(super) struct PendingBatch {
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
-    list_entries: BTreeSet<(UserId, ConversationId)>,
+    /// The conversations whose entry changed in any user's list.
+    listed: BTreeSet<ConversationId>,
     block_list_entries: BTreeSet<(UserId, UserId)>,
     /// Rows that commands read from the tables every time, by key; `None` deletes one.
     pub(super) uncached_rows: BTreeMap<Bytes, Option<Bytes>>,
@@ -75,6 +79,7 @@ pub(super) struct PendingBatch {
     pub(super) events: Vec<ShardEvent>,
     /// The log index of each of `events`.
     pub(super) event_indexes: Vec<u64>,
+    pub(super) activity: Vec<ActivityChange>,
     pub(super) feed: PendingFeed,
     /// Raft groups created by splits in this batch.
     pub(super) splits: Vec<PendingSplit>,
@@ -299,7 +304,7 @@ impl PendingBatch {
         self.devices.extend(changed.devices.iter().map(|device| (id.clone(), *device)));
         self.block_list_entries
             .extend(changed.blocks.iter().map(|other| (id.clone(), other.clone())));
-        self.list_entries.extend(changed.list_entry.map(|conversation| (id.clone(), conversation)));
+        self.listed.extend(changed.list_entry);
         if changed.push != PushWriteSet::default() {
             let pushes = self.pushes.entry(id.clone()).or_default();
             pushes.registrations.extend(&changed.push.registrations);
@@ -374,11 +379,9 @@ impl PendingBatch {
         self.encoded.put(keys::outbox(to.group, to.number), item);
     }
 
-    /// Returns the conversations that this batch changed, added to a user's list or removed from
-    /// one.
+    /// Returns the conversations that this batch changed, or whose entry in a list it changed.
     pub(super) fn touched_conversations(&self) -> BTreeSet<ConversationId> {
-        let listed = self.list_entries.iter().map(|(_, conversation)| *conversation);
-        self.conversations.keys().copied().chain(listed).collect()
+        self.conversations.keys().chain(&self.listed).copied().collect()
     }
 
     /// Takes all writes of the batch, encoding the dirty rows from their current cached values.
@@ -456,10 +459,6 @@ impl PendingBatch {
         for (id, device) in &self.devices {
             let value = user(id).devices.get(device).map(row::encode_device);
             put_or_delete(batch, keys::device(id, *device), value);
-        }
-        for (id, conversation) in &self.list_entries {
-            let value = user(id).conversations.get(conversation).map(row::encode_list_entry);
-            put_or_delete(batch, keys::list_entry(id, *conversation), value);
         }
         for (id, other) in &self.block_list_entries {
             let value = user(id).blocks.get(other).map(row::encode_block_list_entry);

@@ -4,6 +4,7 @@
 //! data first performs a linearizable read on the shard's Raft group.
 
 mod changes;
+mod conversation_lists;
 mod key_backup;
 mod moderation;
 
@@ -13,9 +14,9 @@ use std::sync::Arc;
 
 use chat::{
     Asset, AssetCharge, AssetId, ChannelMember, Conversation, ConversationHead, ConversationId,
-    ConversationListEntry, ConversationView, Cursor, Device, DeviceId, GrantEpoch, GroupOrigin,
-    Member, MemberHistory, Message, MessageId, MessageIdHash, NameClaim, PushAddress, PushClaim,
-    PushId, PushRegistration, SenderState, Seq, StorageUsage, UserId, UserProgress,
+    ConversationView, Cursor, Device, DeviceId, GrantEpoch, GroupOrigin, Member, MemberHistory,
+    Message, MessageId, MessageIdHash, NameClaim, PushAddress, PushClaim, PushId, PushRegistration,
+    SenderState, Seq, StorageUsage, UserId, UserProgress,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -392,19 +393,9 @@ impl ShardReader {
             .collect()
     }
 
-    /// Returns a user's conversation list, at most
-    /// [`LIST_ENTRIES_MAX`](chat::limits::LIST_ENTRIES_MAX) entries.
-    pub fn list_entries(
-        &self,
-        user: &UserId,
-    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
-        let rows = load::scan_all(&*self.tables, keys::list_entry_range(user))?;
-        rows.iter()
-            .map(|(key, value)| {
-                let (_, conversation) = keys::decode_list_entry(key).map_err(corrupt_row)?;
-                Ok((conversation, row::decode_list_entry(value).map_err(corrupt_row)?))
-            })
-            .collect()
+    /// Returns whether any device of a user is signed in.
+    pub(crate) fn has_devices(&self, user: &UserId) -> Result<bool, StoreError> {
+        Ok(!self.first_rows(keys::device_range(user), 1)?.is_empty())
     }
 
     /// Returns the first `limit` conversations after `after` that a user is or was in, ascending.

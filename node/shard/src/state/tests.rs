@@ -296,6 +296,7 @@ impl CommandGenerator {
                 name: "laptop".to_owned(),
                 refresh_digest: digest(self.below(3)),
                 start_seqs: [(conversation, Seq(3))].into(),
+                list_start: None,
             },
             1 => UserCommand::RefreshSession {
                 device,
@@ -305,7 +306,12 @@ impl CommandGenerator {
             2 => UserCommand::EndSession { device },
             3 => {
                 let to = ListTarget::Peer(user(self.name()));
-                UserCommand::AddToList { conversation, to, joined: ChangeNumber(device.0 % 3) }
+                UserCommand::AddToList {
+                    conversation,
+                    to,
+                    joined: ChangeNumber(device.0 % 3),
+                    is_unsolicited: false,
+                }
             }
             4 => UserCommand::RemoveFromList { conversation, left: ChangeNumber(device.0 % 3) },
             _ => UserCommand::MarkSeen { at: Timestamp(self.below(9)), device: None },

@@ -37,6 +37,7 @@ impl FakeCluster {
             name: String::new(),
             refresh_digest: Digest([0; 32]),
             start_seqs: BTreeMap::new(),
+            list_start: None,
         };
         let outcome = self.apply_user(&identity.user, &open);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
@@ -116,7 +117,7 @@ impl FakeCluster {
     }
 
     /// Adds direct conversations with `peer<n>`, for each `n` in `numbers`, to the list of user
-    /// `name`.
+    /// `name`, as if those users had started them.
     pub fn add_direct_conversations(&self, name: &str, numbers: Range<usize>) {
         let me = user(name);
         for number in numbers {
@@ -125,7 +126,7 @@ impl FakeCluster {
         }
     }
 
-    /// Adds `group<n>`, for each `n` in `numbers`, to the list of user `name`.
+    /// Adds `group<n>`, for each `n` in `numbers`, to the list of user `name`, as if others had added them.
     pub fn add_groups(&self, name: &str, numbers: Range<usize>) {
         for number in numbers {
             let group = GroupId::parse(&format!("group{number}")).expect("valid");
@@ -204,7 +205,12 @@ impl FakeCluster {
     }
 
     fn add_to_list(&self, user: &UserId, conversation: ConversationId, to: ListTarget) {
-        let add = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
+        let add = UserCommand::AddToList {
+            conversation,
+            to,
+            joined: ChangeNumber(0),
+            is_unsolicited: true,
+        };
         let outcome = self.apply_user(user, &add);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
     }

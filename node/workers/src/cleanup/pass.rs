@@ -13,6 +13,7 @@ use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
 use shard::problems;
+use shard::read::conversation_lists::ListPages;
 use shard::read::history::{self, Participation, SentMessages};
 use shard::read::query::LocalShard;
 use shard::routing::proposals::{propose_to_key_backup, propose_to_user, require_accepted};
@@ -81,7 +82,7 @@ impl CleanupWorker {
         }
         self.for_each_conversation(user, Step::EndMembership).await?;
         self.for_each_conversation(user, Step::RemoveData { erase }).await?;
-        self.clear_flags(user).await?;
+        self.clear_list(user).await?;
         self.assets.delete_uploads(user, erase).await
     }
 
@@ -134,9 +135,21 @@ impl CleanupWorker {
         Ok(())
     }
 
-    /// Clears the flags that remain in a deleted user's conversation list.
-    async fn clear_flags(&self, user: &UserId) -> Result<(), Problem> {
-        for (conversation, entry) in self.read_user_rows(user, |shard| shard.list_entries(user))? {
+    /// Clears the flags and summaries that remain in a deleted user's conversation list.
+    async fn clear_list(&self, user: &UserId) -> Result<(), Problem> {
+        let mut list = ListPages::after(user, None);
+        while let Some(page) = list.next_page(&self.shards).await? {
+            self.clear_entries(user, page).await?;
+        }
+        Ok(())
+    }
+
+    async fn clear_entries(
+        &self,
+        user: &UserId,
+        entries: Vec<(ConversationId, chat::ConversationListEntry)>,
+    ) -> Result<(), Problem> {
+        for (conversation, entry) in entries {
             let clear = |flag| UserCommand::SetListFlag { conversation, flag, on: false };
             let commands = [
                 (
@@ -145,6 +158,7 @@ impl CleanupWorker {
                 ),
                 (entry.pinned, clear(ListFlag::Pinned)),
                 (entry.archived, clear(ListFlag::Archived)),
+                (entry.summary.is_some(), UserCommand::DiscardSummary { conversation }),
             ];
             for (_, command) in commands.iter().filter(|(is_set, _)| *is_set) {
                 // Refused only if the entry is gone.

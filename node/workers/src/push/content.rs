@@ -5,7 +5,6 @@ use chat::{Message, MessagePatch, UserId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use shard::read::conversation_lists::unread_total;
-use shard::read::history::CountFor;
 use shard::read::query::{Recency, Shards};
 use tokio::sync::OnceCell;
 
@@ -68,8 +67,8 @@ impl PushContent {
             message.sender_name = account.display_name;
         }
         let count = || async {
-            let total = unread_total(shards, user, Recency::Monotonic, CountFor::Push).await;
-            total.ok().map(|total| total.messages.count)
+            let total = unread_total(shards, user, Recency::Monotonic).await;
+            total.ok().map(|total| total.messages)
         };
         self.badge = badge.get_or_init(count).await.map(|count| count.max(self.unread));
     }

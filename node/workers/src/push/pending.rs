@@ -11,8 +11,9 @@ use chat::{
 use futures::future::join_all;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
+use shard::read::conversation_lists::{ListEntry, notifiable_entries};
 use shard::read::history::scan::find_message;
-use shard::read::history::{self, CountFor, Direction, MessageRange};
+use shard::read::history::{self, Direction, MessageRange};
 use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 use shard::state::ShardReader;
 use store::StoreError;
@@ -50,8 +51,14 @@ struct PushMark {
 }
 
 impl PushMark {
-    fn new(push: &PushRegistration, id: ConversationId) -> Self {
-        let notified = push.notified_seqs.get(&id).copied().unwrap_or_default();
+    /// `list_marks` has the marks of the list entries, which hold for all registrations.
+    fn new(
+        push: &PushRegistration,
+        id: ConversationId,
+        list_marks: &BTreeMap<ConversationId, Seq>,
+    ) -> Self {
+        let notified =
+            push.notified_seqs.get(&id).max(list_marks.get(&id)).copied().unwrap_or_default();
         Self { notified, registered_at: push.created_at }
     }
 
@@ -72,6 +79,7 @@ pub(super) struct PendingScan<'a> {
     is_of_channel: bool,
     /// The unmuted conversations that have not been read yet, by shard. No list is empty.
     remaining: VecDeque<Vec<ConversationId>>,
+    list_marks: BTreeMap<ConversationId, Seq>,
     batches: Vec<(&'a PushRegistration, PendingBatch)>,
     recency: Recency,
     /// Rows read since the last yield to other tasks.
@@ -83,7 +91,7 @@ pub(super) struct PendingScan<'a> {
 }
 
 impl<'a> PendingScan<'a> {
-    /// Reads the user's devices and conversation list, unless no registration can be notified. With
+    /// Reads the user's devices and candidate conversations, unless no registration can be notified. With
     /// `channel`, the scan reads no other conversation.
     pub(super) async fn new(
         shards: &'a Shards,
@@ -99,26 +107,31 @@ impl<'a> PendingScan<'a> {
             }
         }
         let mut devices = Vec::new();
-        let mut remaining = VecDeque::new();
+        let mut entries = Vec::new();
+        let mut has_skipped_shard = false;
         if !batches.is_empty() {
-            let all_devices = shards.devices(user).await?;
-            let entries = shards.list_entries(user).await?;
-            devices.extend(all_devices.into_iter().map(|(id, _)| id));
-            let unmuted = entries.into_iter().filter(|(_, entry)| !entry.muted);
-            let mut ids: Vec<ConversationId> = unmuted.map(|(id, _)| id).collect();
-            ids.retain(|id| channel.is_none_or(|channel| channel == *id));
-            remaining = group_by_shard(shards, ids);
+            devices.extend(shards.devices(user).await?.into_iter().map(|(id, _)| id));
+            match channel {
+                Some(id) => {
+                    let entry = shards.list_entry(user, id).await?.filter(|entry| !entry.muted);
+                    entries.extend(entry.map(|entry| ListEntry::new(id, entry)));
+                }
+                None => (entries, has_skipped_shard) = notifiable_entries(shards, user).await?,
+            }
         }
+        let list_marks: BTreeMap<_, _> = entries.iter().map(|it| (it.id, it.notified)).collect();
+        let remaining = group_by_shard(shards, list_marks.keys().copied().collect());
         Ok(Self {
             shards,
             user,
             devices,
             is_of_channel: channel.is_some(),
             remaining,
+            list_marks,
             batches,
             recency: Recency::Monotonic,
             rows: 0,
-            has_skipped_shard: false,
+            has_skipped_shard,
             skipped_channels: Vec::new(),
         })
     }
@@ -196,7 +209,11 @@ impl<'a> PendingScan<'a> {
     fn build_query(&self, ids: &[ConversationId], limit: usize) -> FindPending {
         let with_marks = |id: &ConversationId| {
             let open = self.batches.iter().filter(|(_, batch)| !batch.is_full());
-            (*id, open.map(|(push, _)| PushMark::new(push, *id)).collect::<Vec<_>>())
+            (
+                *id,
+                open.map(|(push, _)| PushMark::new(push, *id, &self.list_marks))
+                    .collect::<Vec<_>>(),
+            )
         };
         let conversations = ids.iter().take(QUERY_ROWS_MAX).map(with_marks).collect();
         FindPending {
@@ -211,7 +228,7 @@ impl<'a> PendingScan<'a> {
     /// Adds a conversation's newest pending message to each batch that needs it and is not full.
     fn add(&mut self, id: ConversationId, seq: Seq, at: Timestamp) {
         for (push, batch) in &mut self.batches {
-            if !batch.is_full() && PushMark::new(push, id).needs(seq, at) {
+            if !batch.is_full() && PushMark::new(push, id, &self.list_marks).needs(seq, at) {
                 batch.items.push((id, seq));
             }
         }
@@ -384,7 +401,7 @@ impl Query for CheckNotification {
         if self.while_pending.is_some_and(|seq| seq <= after || newest.is_none()) {
             return Ok(None);
         }
-        let unread = history::unread_count(shard, id, &view, user, CountFor::Push)?.count;
+        let unread = history::unread_messages(shard, id, &view, user)?.unread.count;
         let mut content = PushContent { unread, ..PushContent::default() };
         if let Some(before) = self.preview_up_to.map(Seq::next)
             && let range =

@@ -17,6 +17,9 @@ pub struct HelloFrame {
     /// The resume token from an earlier connection; send an empty string to request a first one.
     #[schema(nullable = false)]
     resume: Option<String>,
+    /// Asks for `heads` frames in place of a long backlog.
+    #[schema(nullable = false)]
+    heads: Option<bool>,
 }
 
 /// Sends messages and confirmations, in any combination.

@@ -20,6 +20,8 @@ pub enum InboundFrame {
         /// The resume token from an earlier connection. An empty string means that the client has
         /// none yet and wants to receive them.
         resume: Option<String>,
+        /// Whether the client asks for heads in place of a long backlog.
+        heads: bool,
         /// The rest of the frame, if any, because some clients send their token in every frame. A
         /// parse error here does not invalidate the token.
         content: Option<Result<Box<InboundFrame>, JsonError>>,
@@ -74,10 +76,11 @@ pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
         return parse_content(fields);
     };
     let resume = item::take_string(&mut fields, "resume")?;
+    let heads = item::take_bool(&mut fields, "heads")?.unwrap_or(false);
     let content_keys = ["payload", "changes", "typing", "watch"];
     let has_content = content_keys.iter().any(|key| fields.contains_key(*key));
     let content = has_content.then(|| parse_content(fields).map(Box::new));
-    Ok(InboundFrame::Token { token, resume, content })
+    Ok(InboundFrame::Token { token, resume, heads, content })
 }
 
 /// Replaces the `custom` field of each payload item with its text in `frame`, because a [`Value`]

@@ -474,6 +474,77 @@ impl ChannelsFrame {
     }
 }
 
+/// Skips the backlog of some conversations, for a client that asked for that. The skipped messages
+/// are in the history, and remain unconfirmed.
+#[derive(Serialize, ToSchema)]
+pub struct HeadsFrame {
+    #[schema(max_length = 64)]
+    connection_id: String,
+    /// Always empty.
+    #[schema(max_items = 0)]
+    payload: Vec<Value>,
+    heads: Vec<ConversationHead>,
+}
+
+impl HeadsFrame {
+    /// Returns the frame for these conversations, each with the last message that is skipped.
+    pub fn new(connection_id: &str, heads: &[(chat::ConversationId, chat::Seq)]) -> Self {
+        let heads = heads.iter().map(|(id, seq)| ConversationHead {
+            conversation_id: (*id).into(),
+            last_sequence: seq.0,
+        });
+        Self {
+            connection_id: connection_id.to_owned(),
+            payload: Vec::new(),
+            heads: heads.collect(),
+        }
+    }
+}
+
+/// Where the delivery of a conversation continues.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct ConversationHead {
+    conversation_id: ConversationId,
+    /// The connection receives the messages after this one.
+    last_sequence: u64,
+}
+
+/// The user has pinned, archived or muted a conversation, or undone that, on any device.
+#[derive(Serialize, ToSchema)]
+pub struct ListChangedFrame {
+    #[schema(max_length = 64)]
+    connection_id: String,
+    /// Always empty.
+    #[schema(max_items = 0)]
+    payload: Vec<Value>,
+    /// Empty if the node may have dropped such news. The client then asks for the changes of its list.
+    #[serde(rename = "listChanged")]
+    #[schema(max_items = 1)]
+    list_changed: Vec<ConversationFlags>,
+}
+
+impl ListChangedFrame {
+    /// Returns the frame for the new `flags`, or for unknown ones.
+    pub fn new(connection_id: &str, flags: Option<chat::EntryFlags>) -> Self {
+        let flags = flags.map(|chat::EntryFlags { conversation, pinned, archived, muted }| {
+            ConversationFlags { conversation_id: conversation.into(), pinned, archived, muted }
+        });
+        let list_changed = flags.into_iter().collect();
+        Self { connection_id: connection_id.to_owned(), payload: Vec::new(), list_changed }
+    }
+}
+
+/// The user's own flags of a conversation.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct ConversationFlags {
+    conversation_id: ConversationId,
+    pinned: bool,
+    archived: bool,
+    muted: bool,
+}
+
 /// The head of a channel.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]

@@ -31,6 +31,7 @@ pub(super) fn samples() -> Vec<Sample> {
                 resume: None,
                 nodes: false,
                 background: false,
+                heads: false,
             })
         }),
         ("hello_resuming", {
@@ -43,6 +44,7 @@ pub(super) fn samples() -> Vec<Sample> {
                 resume,
                 nodes: false,
                 background: false,
+                heads: false,
             })
         }),
         ("hello_asking_for_nodes", {
@@ -54,6 +56,7 @@ pub(super) fn samples() -> Vec<Sample> {
                 resume: None,
                 nodes: true,
                 background: false,
+                heads: false,
             })
         }),
         ("watch_presence", {
@@ -271,6 +274,24 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
         ),
         ("problem", ServerFrame::Problem(problem)),
         ("resume", ServerFrame::Resume(frames::Resume { token: "r".into(), reset: true })),
+        (
+            "heads",
+            ServerFrame::Heads(frames::Heads {
+                heads: vec![frames::Head {
+                    conversation: Bytes::copy_from_slice(direct().as_bytes()),
+                    last_seq: 300,
+                }],
+            }),
+        ),
+        (
+            "list_changed",
+            ServerFrame::ListChanged(frames::ListChanged {
+                conversation: Bytes::copy_from_slice(direct().as_bytes()),
+                pinned: true,
+                archived: false,
+                muted: true,
+            }),
+        ),
         ("nodes", ServerFrame::Nodes(frames::Nodes { addresses: vec!["127.0.0.1:7410".into()] })),
         (
             "presence",

@@ -17,6 +17,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let address = chat::PushAddress([7; 32]);
     let hash = chat::MessageIdHash::new(id, &message_id);
     let field = keys::EditableField::Custom;
+    let (at, version, index) = (message().at, chat::ListVersion(9), chat::ListIndex::Unread);
     let all = [
         ("head", Key::Head(id), keys::head(id)),
         ("member", Key::Member(id, alice.clone()), keys::member(id, &alice)),
@@ -93,6 +94,24 @@ pub(super) fn samples() -> Vec<Sample> {
         ("cluster_config", Key::ClusterConfig, keys::cluster_config()),
         ("scrub", Key::Scrub, keys::scrub()),
         ("audit", Key::Audit(AUDIT_ID), keys::audit(AUDIT_ID)),
+        ("activity", Key::Activity(id), keys::activity(id)),
+        ("unread_block", Key::UnreadBlock(id, 9), keys::unread_block(id, 9)),
+        ("list_head", Key::ListHead(alice.clone()), keys::list_head(&alice)),
+        (
+            "list_index",
+            Key::ListIndex(alice.clone(), index, at, id),
+            keys::list_index(&alice, index, at, id),
+        ),
+        (
+            "list_change",
+            Key::ListChange(alice.clone(), version, id),
+            keys::list_change(&alice, version, id),
+        ),
+        (
+            "device_backlog",
+            Key::DeviceBacklog(alice.clone(), device, id),
+            keys::device_backlog(&alice, device, id),
+        ),
     ];
     let converted = super::retired("message_ref", Key::MessageRef(id, hash, device), |key| {
         let mut converter = proto::migration::RowConverter::default();

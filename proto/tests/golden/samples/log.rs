@@ -57,6 +57,7 @@ pub(super) fn samples() -> Vec<Sample> {
         name: "laptop".into(),
         refresh_digest: Digest([1; 32]),
         start_seqs: BTreeMap::from([(direct(), Seq(300))]),
+        list_start: None,
     };
     let confirm = chat::Command::Confirm {
         user: bob.clone(),
@@ -110,7 +111,12 @@ pub(super) fn samples() -> Vec<Sample> {
         other => other,
     };
     let link = |conversation, to, joined| {
-        for_alice(UserCommand::AddToList { conversation, to, joined: ChangeNumber(joined) })
+        for_alice(UserCommand::AddToList {
+            conversation,
+            to,
+            joined: ChangeNumber(joined),
+            is_unsolicited: false,
+        })
     };
     let link_team =
         |joined| link(ConversationId::group(&team()), ListTarget::Group(team()), joined);
@@ -165,6 +171,7 @@ pub(super) fn samples() -> Vec<Sample> {
                 name: "phone".into(),
                 refresh_digest: Digest([1; 32]),
                 start_seqs: BTreeMap::from([(direct(), Seq(300))]),
+                list_start: None,
             }),
         ),
         ("sign_out", for_alice(UserCommand::SignOut { password_hash: Some("$argon2id$".into()) })),
@@ -214,6 +221,7 @@ pub(super) fn samples() -> Vec<Sample> {
                 name: "phone".into(),
                 issued_at: message().at,
                 start_seqs: BTreeMap::from([(direct(), Seq(300))]),
+                list_start: None,
             }),
         ),
         (
@@ -353,7 +361,8 @@ pub(super) fn samples() -> Vec<Sample> {
         };
         (name, conversation(chat::Command::Send(send)))
     });
-    let commands = commands.into_iter().chain(assets()).chain(sealed).collect::<Vec<_>>();
+    let commands =
+        commands.into_iter().chain(assets()).chain(sealed).chain(lists()).collect::<Vec<_>>();
     let entry = proto::encode_entry(message().at.0, &[commands[3].1.encode(), Bytes::new()]);
     let decoded = proto::decode_entry(entry.clone()).expect("encoded entry decodes");
     let entry =
@@ -363,6 +372,46 @@ pub(super) fn samples() -> Vec<Sample> {
         sample(name, command, bytes, proto::decode_command)
     });
     commands.chain([entry]).chain(outcomes()).collect()
+}
+
+fn lists() -> Vec<(&'static str, Command)> {
+    use proto::ActivityStep::{Activate, BeginDeactivation, FinishDeactivation};
+    let for_alice = |command| Command::User { user: user("alice"), command };
+    let step = |step| Command::SetActivity { id: direct(), step };
+    let device = message().device;
+    let update = chat::SummaryUpdate {
+        summary: super::entry_summary(),
+        joined: ChangeNumber(2),
+        skipped: Seq(7),
+        last_change: ChangeNumber(9),
+        last_change_after: Seq(290),
+        cursors: [(device, (Seq(299), ChangeNumber(8)))].into(),
+    };
+    let add = UserCommand::AddToList {
+        conversation: direct(),
+        to: ListTarget::Peer(user("bob")),
+        joined: ChangeNumber(0),
+        is_unsolicited: true,
+    };
+    let mint = UserCommand::MintSession {
+        device,
+        name: "phone".into(),
+        refresh_digest: Digest([1; 32]),
+        start_seqs: BTreeMap::new(),
+        list_start: Some(super::list_start()),
+    };
+    vec![
+        ("activate", step(Activate)),
+        ("begin_deactivation", step(BeginDeactivation)),
+        ("finish_deactivation", step(FinishDeactivation(41))),
+        (
+            "update_summary",
+            for_alice(UserCommand::UpdateSummary { conversation: direct(), update }),
+        ),
+        ("discard_summary", for_alice(UserCommand::DiscardSummary { conversation: direct() })),
+        ("link_unsolicited", for_alice(add)),
+        ("mint_session_list_start", for_alice(mint)),
+    ]
 }
 
 fn assets() -> Vec<(&'static str, Command)> {

@@ -95,18 +95,14 @@ pub(super) fn samples() -> Vec<Sample> {
         created_at: Timestamp(1_600_000_000_000),
         refresh_digest: Digest([1; 32]),
         start_seqs: BTreeMap::from([(direct(), Seq(300))]),
+        list_start: None,
+        list_version: chat::ListVersion(0),
         key_package: Vec::new(),
         tokens_revoked_at: chat::Timestamp(0),
     };
     let with_key_package = Device { key_package: vec![5; 6], ..device.clone() };
-    let link = ConversationListEntry {
-        to: ListTarget::Group(team()),
-        at: message().at,
-        joined: ChangeNumber(0),
-        muted: false,
-        pinned: false,
-        archived: false,
-    };
+    let link = ConversationListEntry::new(ListTarget::Group(team()), message().at, ChangeNumber(0));
+    let in_lists = list_samples(&link, &device);
     let joined = ConversationListEntry { joined: ChangeNumber(300), ..link.clone() };
     let outbox_link = OutboxOp::AddToList {
         user: user("bob"),
@@ -299,7 +295,50 @@ pub(super) fn samples() -> Vec<Sample> {
     .chain(change_samples())
     .chain(encryption_samples())
     .chain(in_channel)
+    .chain(in_lists)
     .collect()
+}
+
+/// Rows of dormant conversations, with the given entry and device otherwise.
+fn list_samples(entry: &ConversationListEntry, device: &Device) -> Vec<Sample> {
+    let entry = ConversationListEntry {
+        version: chat::ListVersion(9),
+        summary: Some(super::entry_summary()),
+        behind: [message().device].into(),
+        device_starts: [(chat::ListVersion(4), Seq(280))].into(),
+        notified: Seq(295),
+        ..entry.clone()
+    };
+    let list_start = Some(super::list_start());
+    let device = Device { list_start, list_version: chat::ListVersion(4), ..device.clone() };
+    let head = chat::ListHead {
+        version: chat::ListVersion(9),
+        unread: chat::UnreadTotal { messages: 1003, conversations: 2, capped: 1 },
+        confirms_changes: [message().device].into(),
+        unsolicited: chat::UnsolicitedCount { until: message().at, groups: 5, direct: 6 },
+    };
+    let mut block = chat::UnreadBlock::default();
+    block.push(&chat::Message { body: super::body_with_references(), ..message() });
+    let block_bytes = row::encode_unread_block(block.clone()).expect("it has an item");
+    let activity = |name, it| sample(name, it, row::encode_activity(it), row::decode_activity);
+    vec![
+        sample(
+            "link_summary",
+            entry.clone(),
+            row::encode_list_entry(&entry),
+            row::decode_list_entry,
+        ),
+        sample(
+            "device_list_start",
+            device.clone(),
+            row::encode_device(&device),
+            row::decode_device,
+        ),
+        sample("list_head", head.clone(), row::encode_list_head(&head), row::decode_list_head),
+        sample("unread_block", block, block_bytes, row::decode_unread_block),
+        activity("active", row::Activity::Active),
+        activity("deactivating", row::Activity::Deactivating(41)),
+    ]
 }
 
 /// Rows of a channel that has the given head and member otherwise.

@@ -34,6 +34,12 @@ pub(super) fn key(data: &[u8]) {
         Key::Cursor(id, device) => keys::cursor(*id, *device),
         Key::MemberHistory(id, user) => keys::member_history(*id, user),
         Key::FormerListEntry(user, id) => keys::former_list_entry(user, *id),
+        Key::Activity(id) => keys::activity(*id),
+        Key::UnreadBlock(id, number) => keys::unread_block(*id, *number),
+        Key::ListHead(user) => keys::list_head(user),
+        Key::ListIndex(user, index, at, id) => keys::list_index(user, *index, *at, *id),
+        Key::ListChange(user, version, id) => keys::list_change(user, *version, *id),
+        Key::DeviceBacklog(user, device, id) => keys::device_backlog(user, *device, *id),
         Key::PendingCleanup(user) => keys::pending_cleanup(user),
         Key::Receipts(id) => keys::receipts(*id),
         Key::Blocks(id) => keys::blocks(*id),
@@ -112,7 +118,7 @@ pub(super) fn row(data: &[u8]) {
             );
         }};
     }
-    match selector % 20 {
+    match selector % 21 {
         0 => twice!(row::decode_head, row::encode_head),
         1 => twice!(row::decode_member, row::encode_member),
         2 => twice!(row::decode_sender_state, row::encode_sender_state),
@@ -132,6 +138,7 @@ pub(super) fn row(data: &[u8]) {
         14 => twice!(row::decode_push_notification, row::encode_push_notification),
         15 => twice!(row::decode_dead_letter, row::encode_dead_letter),
         19 => twice!(row::decode_channel_member, row::encode_channel_member),
+        20 => twice!(row::decode_list_head, row::encode_list_head),
         _ => twice!(row::decode_list_entry, row::encode_list_entry),
     }
 }

@@ -420,6 +420,7 @@ fn conversation_cases() -> Vec<RestCase> {
     let mut cases = Vec::new();
     for (index, (label, rule)) in rules.into_iter().enumerate() {
         for (method, route) in [
+            ("GET", "/v1/conversations/{conversation}"),
             ("GET", "/v1/conversations/{conversation}/messages"),
             ("PUT", "/v1/conversations/{conversation}/read"),
             ("PUT", "/v1/conversations/{conversation}/mute"),

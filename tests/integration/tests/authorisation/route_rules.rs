@@ -58,6 +58,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "GET /v1/messages/{id}/replies",
             "GET /v1/unread",
             "GET /v1/conversations",
+            "GET /v1/conversations/{conversation}",
             "GET /v1/conversations/{conversation}/changes",
             "GET /v1/conversations/{conversation}/encryption",
             "GET /v1/conversations/{conversation}/messages",

@@ -55,7 +55,9 @@ impl Device {
             // presence, node lists or typing indicators. The caller keeps resume tokens.
             ServerFrame::ChangesConfirmed(_)
             | ServerFrame::ChannelHeads(_)
+            | ServerFrame::Heads(_)
             | ServerFrame::Left(_)
+            | ServerFrame::ListChanged(_)
             | ServerFrame::NewGroup(_)
             | ServerFrame::Presence(_)
             | ServerFrame::Resume(_)

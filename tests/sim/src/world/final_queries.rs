@@ -37,12 +37,22 @@ struct PendingQuery {
 }
 
 impl World {
+    /// Returns the number of users who have a device. The device with a user's index is theirs.
+    pub(super) fn active_user_count(&self) -> usize {
+        self.settings.users.min(self.settings.devices)
+    }
+
     pub(super) fn run_final_queries(&mut self) {
-        let users = self.settings.users.min(self.settings.devices);
+        let users = self.active_user_count();
         let list_path = format!("/v1/conversations?limit={LIST_PAGE_MAX}");
         let lists = self.query_all_nodes(users, |user| (user, list_path.clone()));
+        let totals = self.query_all_nodes(users, |user| (user, "/v1/unread".to_owned()));
         for (node, user, body) in lists {
             self.record_conversation_list(node, user, &body);
+            self.check_list_copy(node, user, &body);
+            if let Some((.., total)) = totals.iter().find(|it| (it.0, it.1) == (node, user)) {
+                self.check_unread_total(user, &body, total);
+            }
         }
         self.query_encryption_state();
         let departed = users - 1;

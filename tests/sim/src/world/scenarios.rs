@@ -66,6 +66,7 @@ fn settings() -> Settings {
         splits_by_load: false,
         has_channel: false,
         remote_events_retention: None,
+        inbox: None,
         episodes: &[],
         fault_phase: 0,
         faults: Vec::new(),

@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_types::import::ImportCounts;
 use chat::{
     Body, Command, ConversationHead, ConversationId, ConversationKind, DeviceId, GrantEpoch,
-    GroupOrigin, ListTarget, Message, MessageId, Outcome, SendMessage, Seq, Timestamp, UserCommand,
-    UserId,
+    GroupOrigin, Message, MessageId, Outcome, SendMessage, Seq, Timestamp, UserCommand, UserId,
 };
 use futures::future::try_join_all;
 use proto::row::MessageRef;
@@ -54,8 +53,10 @@ pub(super) async fn store(
         let CheckedLine { number, line, .. } = &lines[0];
         if let Some(peer) =
             line.receiver.as_ref().filter(|_| plan.after == Seq(0) && !plan.steps.is_empty())
-            && let Err(problem) =
-                state.lists.check_direct_conversation(line.conversation, &line.sender, peer).await
+            && let Err(problem) = state
+                .lists
+                .check_direct_conversation(line.conversation, &line.sender, peer, false)
+                .await
         {
             refusals.push((*number, problem.with_field("receiverId")));
         }
@@ -209,9 +210,7 @@ impl ConversationBatch {
             return Err(Problem::new(ProblemCode::UnknownOutcome, detail));
         }
         if let Some([one, other]) = new_direct {
-            let entries =
-                [(one.clone(), ListTarget::Peer(other.clone())), (other, ListTarget::Peer(one))];
-            state.lists.add_to_lists(id, &entries).await;
+            state.lists.add_direct_to_lists(one, other, false).await;
         }
         Ok(())
     }

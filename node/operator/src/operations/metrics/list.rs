@@ -151,11 +151,6 @@ const SESSIONS: &[Metric] = &[
     counter("synod_partials_dropped_total", "Partial messages dropped because a session's mailbox was full."),
     counter("synod_hook_calls_total", "Requests that needed the before-send hook, by outcome.")
         .with_labels(&[("outcome", "`allowed`, `rejected`, `failed`, `overloaded`")]),
-    counter(
-        "synod_conversations_unlisted_total",
-        "Conversations that did not fit into a member's conversation list; the member is not \
-         notified of them.",
-    ),
 ];
 
 const RAFT: &[Metric] = &[

@@ -1,63 +1,61 @@
-//! Reads a page of a user's conversations, most recently active first.
+//! Answers requests for a user's conversations: a page, the changes since a token, and the unread total.
 //!
-//! The user's shard supplies the list. The shards of its conversations then supply, concurrently,
-//! the times by which it is sorted and the summaries of one page. A conversation whose shard is
-//! unavailable has neither, so the page names it separately. Whenever a shard fails or returns, the
-//! pages together list or name every conversation.
+//! The user's shard supplies a [window](ListWindow) of the list. The shards of the live conversations
+//! then supply their states, and those of the page its summaries. A conversation whose shard is
+//! unavailable has neither, so the page names it separately.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
-use chat::{
-    ConversationId, ConversationKind, ConversationListEntry, ConversationView, CustomData,
-    EncryptedPayload, Handshake, ListTarget, Message, MessagePatch, MlsContent, Seq, Timestamp,
-    UserId,
-};
-use proto::DeliveryStatus;
-use proto::Problem;
-use serde::{Deserialize, Serialize};
-use store::StoreError;
+use chat::{ConversationId, UnreadTotal, UserId};
+use proto::{Problem, ProblemCode};
 
 use super::ConversationLists;
-use crate::read::history::batch::{Batch, KeyRead, read_available};
-use crate::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
-use crate::read::history::{self, CountFor, DeliveryStatuses, Direction, MessageRange, Unread};
-use crate::read::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
-#[cfg(feature = "testing")]
-use crate::routing::rpc::SimulatedField;
-use crate::state::ShardReader;
+use super::summary::{ConversationState, ConversationSummary, ReadState, ReadSummary};
+use super::token::{ListToken, Stamp, TokenOwner};
+use super::window::{ListEntry, ListFilter, ListWindow, Selection, SortKey};
+use crate::read::history::batch::{KeyRead, read_available, read_keys};
+use crate::read::history::scan::{PAGE_BYTES_MAX, PageSize};
+use crate::read::query::{Recency, Shards};
 
-/// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
-/// neither skip nor repeat entries.
-pub type SortKey = (Timestamp, ConversationId);
+/// How long the next page of changes continues among the live entries, instead of starting over.
+const CURSOR_TTL_MS: u64 = 30_000;
+/// How often the unread total is read while entries change during the read.
+const TOTAL_ATTEMPTS: usize = 3;
 
-/// A page of a user's conversations.
+/// Selects a page of a user's conversations.
+#[derive(Clone, Copy)]
+pub struct PageRequest {
+    /// Which entries to admit.
+    pub filter: ListFilter,
+    /// The page starts after this key.
+    pub after: Option<SortKey>,
+    /// The most entries to return; at least 1.
+    pub limit: usize,
+    /// How recent the list and its summaries must be.
+    pub recency: Recency,
+}
+
+/// A page of a user's conversations, or of their changes.
+#[derive(Default)]
 pub struct ListPage {
     /// Each conversation, with the user's own flags.
     pub entries: Vec<(ConversationSummary, ListEntry)>,
     /// The conversations that may belong on this page, but whose shards are unavailable.
     pub unavailable: Vec<ListEntry>,
-    /// The cursor for the following page, if there is one.
+    /// Whether a shard is unavailable, whose conversations may be missing without being named.
+    pub is_incomplete: bool,
+    /// Among changes, the conversations that the user is no longer in.
+    pub removed: Vec<ConversationId>,
+    /// The cursor for the following page of conversations, if there is one.
     pub next_after: Option<SortKey>,
+    /// Whether another page of changes follows.
+    pub has_more_changes: bool,
+    /// Names what the caller has now seen.
+    pub token: ListToken,
 }
 
-pub(super) fn register_queries(server: &QueryServer) {
-    server.register::<ReadUserList>();
-    server.register::<Batch<ReadLastActivity>>();
-    server.register::<Batch<ReadSummary>>();
-    server.register::<Batch<CountUnread>>();
-}
-
-/// A user's unread messages in all conversations that they have not muted.
-#[derive(Default)]
-pub struct UnreadTotal {
-    /// The sum. It is capped if any conversation's count is, or if a shard is unavailable.
-    pub messages: Unread,
-    /// The conversations that have any.
-    pub conversations: u64,
-}
-
-/// Counts the unread messages of `user`.
+/// Counts the unread messages of `user` in the conversations that they have not muted. An unavailable
+/// shard counts as a capped conversation.
 ///
 /// # Errors
 /// `unavailable` if the user's shard cannot be read.
@@ -65,322 +63,292 @@ pub async fn unread_total(
     shards: &Shards,
     user: &UserId,
     recency: Recency,
-    purpose: CountFor,
 ) -> Result<UnreadTotal, Problem> {
-    let list = shards.query_with(recency, ReadUserList { user: user.clone() }).await?;
-    let ids: Vec<_> = list.entries.iter().filter(|entry| !entry.muted).map(|it| it.id).collect();
-    let read = CountUnread { user: user.clone(), purpose };
-    let mut total = UnreadTotal::default();
-    for unread in read_available(shards, recency, &read, &ids).await? {
-        let Unread { count, is_capped } = unread.unwrap_or(Unread { count: 0, is_capped: true });
-        total.messages.count += count;
-        total.messages.is_capped |= is_capped;
-        total.conversations += u64::from(count > 0);
+    let read = || ListWindow::read(shards, user, Selection::Nothing, recency, None);
+    // The head's sum includes the summaries of live entries, so both must be of the same version.
+    let is_torn = |window: &ListWindow| {
+        !window.is_whole_list && window.live.iter().any(|it| it.version > window.head.version)
+    };
+    let mut window = read().await?;
+    for _ in 1..TOTAL_ATTEMPTS {
+        if is_torn(&window) {
+            window = read().await?;
+        }
+    }
+    let unmuted: Vec<ListEntry> = window.live.iter().filter(|it| !it.muted).cloned().collect();
+    let mut total = if window.is_whole_list { UnreadTotal::default() } else { window.head.unread };
+    for entry in &unmuted {
+        total.remove(entry.unread);
+    }
+    total.capped += u64::from(is_torn(&window) || !window.unavailable.is_empty());
+    let read = ReadState { user: user.clone() };
+    for state in look_up(shards, &window, window.remaining(recency), &read, &unmuted).await? {
+        match state {
+            Lookup::Member(state) => total.add(state.messages.unread),
+            Lookup::Left => {}
+            Lookup::Unavailable => total.capped += 1,
+        }
     }
     Ok(total)
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-struct CountUnread {
-    user: UserId,
-    purpose: CountFor,
+/// Returns the unmuted entries of `user` that may need a push notification, in monotonic reads. Also
+/// returns whether a shard could not be read.
+///
+/// # Errors
+/// `unavailable` if the user's shard cannot be read.
+pub async fn notifiable_entries(
+    shards: &Shards,
+    user: &UserId,
+) -> Result<(Vec<ListEntry>, bool), Problem> {
+    let window =
+        ListWindow::read(shards, user, Selection::Unnotified, Recency::Monotonic, None).await?;
+    let entries = window.live.into_iter().chain(window.selected);
+    Ok((entries.filter(|entry| !entry.muted).collect(), !window.unavailable.is_empty()))
 }
 
-impl KeyRead for CountUnread {
-    const NAME: &'static str = "count_unread";
-    const IS_BACKGROUND: bool = true;
-    const KEYS_PER_YIELD: usize = 4;
-    const KEYS_PER_QUERY: usize = 256;
-    type Key = ConversationId;
-    type Value = Unread;
+/// What a conversation's shard says of a listed conversation.
+enum Lookup<T> {
+    Member(T),
+    /// The user has left, and the list is yet to learn of it.
+    Left,
+    Unavailable,
+}
 
-    fn slot(&self, id: &ConversationId) -> u16 {
-        id.slot()
-    }
-
-    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Unread, StoreError> {
-        let Some(view) = replica.view(*id, &[&self.user])? else { return Ok(Unread::default()) };
-        history::unread_count(replica, *id, &view, &self.user, self.purpose)
-    }
+/// Runs `read` for each of `entries`.
+async fn look_up<T, R: KeyRead<Key = ConversationId, Value = Option<T>>>(
+    shards: &Shards,
+    window: &ListWindow,
+    recency: Recency,
+    read: &R,
+    entries: &[ListEntry],
+) -> Result<Vec<Lookup<T>>, Problem> {
+    let ids = entries.iter().map(|entry| entry.id);
+    let readable: Vec<ConversationId> =
+        ids.clone().filter(|id| !window.is_unavailable(*id)).collect();
+    let mut found = read_available(shards, recency, read, &readable).await?.into_iter();
+    let lookup = |id| match (!window.is_unavailable(id)).then(|| found.next()).flatten().flatten() {
+        Some(Some(value)) => Lookup::Member(value),
+        Some(None) => Lookup::Left,
+        None => Lookup::Unavailable,
+    };
+    Ok(ids.map(lookup).collect())
 }
 
 impl ConversationLists {
-    /// Returns up to `limit` of the conversations of `user` that follow `after`. `recency` applies to
-    /// the list and to the summaries; the order comes from monotonic reads.
+    /// Returns a page of the conversations of `user`, most recently active first.
     ///
     /// # Errors
     /// `unavailable` if the user's shard cannot be read.
     pub async fn page(
         &self,
         user: &UserId,
-        after: Option<SortKey>,
-        limit: usize,
-        recency: Recency,
+        owner: TokenOwner,
+        request: PageRequest,
     ) -> Result<ListPage, Problem> {
+        let PageRequest { filter, after, limit, recency } = request;
         let _scan = self.scan_locks.lock(user).await;
-        let UserList { mut entries, .. } =
-            self.shards.query_with(recency, ReadUserList { user: user.clone() }).await?;
-        // A list that fits one page is sorted by its summaries, which saves a round trip.
-        let is_whole_list = after.is_none() && entries.len() <= limit;
-        let mut unavailable = Vec::new();
-        if !is_whole_list {
-            unavailable = self.sort_by_activity(&mut entries).await?;
-            entries.retain(|entry| after.is_none_or(|after| entry.sort_key() < after));
+        let selection = Selection::Page { filter, after, limit };
+        let mut window = ListWindow::read(&self.shards, user, selection, recency, None).await?;
+        let is_incomplete = !window.unavailable.is_empty();
+        let mut page = ListPage { is_incomplete, ..ListPage::default() };
+        page.token.version = window.head.version;
+        // Stale reads may miss a change for good, so their token is refused like an old one.
+        if recency == Recency::Linearizable {
+            page.token.owner = owner;
         }
-        let has_more = entries.len() > limit;
+        let mut entries = std::mem::take(&mut window.selected);
+        for (entry, state) in
+            window.live.iter().zip(self.live_states(user, &window, recency).await?)
+        {
+            match state {
+                Lookup::Member(state) => {
+                    page.token.add_stamp(state.stamp(entry));
+                    if filter.admits_flags(entry) && filter.admits_unread(state.messages.unread) {
+                        entries.push(ListEntry { at: state.last_at, ..entry.clone() });
+                    }
+                }
+                Lookup::Unavailable if filter.admits_flags(entry) => {
+                    page.unavailable.push(entry.clone())
+                }
+                Lookup::Unavailable | Lookup::Left => {}
+            }
+        }
+        entries.retain(|entry| {
+            after.is_none_or(|after| entry.sort_key() < after)
+                && window.page_end.is_none_or(|end| entry.sort_key() >= end)
+        });
+        entries.sort_unstable_by_key(|entry| Reverse(entry.sort_key()));
+        page.next_after = match entries.len() > limit {
+            true => Some(entries[limit - 1].sort_key()),
+            false => window.page_end,
+        };
         entries.truncate(limit);
-        let mut next_after = entries.last().filter(|_| has_more).map(ListEntry::sort_key);
-        let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
-        let read = ReadSummary { user: user.clone() };
-        let summaries = read_available(&self.shards, recency, &read, &ids).await?;
-        let mut listed: Vec<(ConversationSummary, ListEntry)> = Vec::new();
+        let summaries = self.summaries(user, &window, &entries).await?;
+        let mut size = PageSize::new(PAGE_BYTES_MAX);
         for (entry, summary) in entries.into_iter().zip(summaries) {
             match summary {
-                Some(summary) => listed.extend(summary.map(|summary| (summary, entry))),
-                None => unavailable.push(entry),
-            }
-        }
-        if is_whole_list {
-            listed.iter_mut().for_each(|(summary, entry)| entry.at = summary.view.head.last_at);
-            listed.sort_by_key(|(_, entry)| Reverse(entry.sort_key()));
-        }
-        let count = listed.len();
-        let mut size = PageSize::new(PAGE_BYTES_MAX);
-        listed.retain(|(summary, _)| size.try_add(summary.response_bytes()));
-        if listed.len() < count {
-            next_after = listed.last().map(|(_, entry)| entry.sort_key());
-        }
-        Ok(ListPage { entries: listed, unavailable, next_after })
-    }
-
-    /// Sorts `entries`. Removes and returns those whose shards are unavailable.
-    async fn sort_by_activity(
-        &self,
-        entries: &mut Vec<ListEntry>,
-    ) -> Result<Vec<ListEntry>, Problem> {
-        let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
-        let times =
-            read_available(&self.shards, Recency::Monotonic, &ReadLastActivity {}, &ids).await?;
-        let mut unavailable = Vec::new();
-        for (entry, time) in std::mem::take(entries).into_iter().zip(times) {
-            match time {
-                Some(last_at) => {
-                    entries.push(ListEntry { at: last_at.unwrap_or(entry.at), ..entry })
+                Lookup::Member(summary) if !size.try_add(summary.response_bytes()) => {
+                    page.next_after = page.entries.last().map(|(_, entry)| entry.sort_key());
+                    break;
                 }
-                None => unavailable.push(entry),
+                Lookup::Member(summary) => page.entries.push((summary, entry)),
+                Lookup::Left => {}
+                Lookup::Unavailable => page.unavailable.push(entry),
             }
         }
-        entries.sort_unstable_by_key(|entry| Reverse(entry.sort_key()));
-        Ok(unavailable)
-    }
-}
-
-/// Reads what a user's shard contributes to a scan of their conversations.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ReadUserList {
-    pub(super) user: UserId,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct UserList {
-    pub(super) entries: Vec<ListEntry>,
-    /// Whether any device is signed in.
-    pub(super) has_session: bool,
-}
-
-/// What a user's own shard knows of one of their conversations.
-#[derive(Serialize, Deserialize)]
-pub struct ListEntry {
-    /// The listed conversation.
-    pub id: ConversationId,
-    /// The other user, or the group.
-    pub to: ListTarget,
-    /// When the entry was added or, once the list is sorted, the conversation's last activity.
-    at: Timestamp,
-    /// Whether the user has muted it.
-    pub muted: bool,
-    /// Whether the user has pinned it.
-    pub pinned: bool,
-    /// Whether the user has archived it.
-    pub archived: bool,
-    #[cfg(feature = "testing")]
-    #[serde(skip_deserializing, skip_serializing_if = "SimulatedField::is_absent")]
-    simulated: SimulatedField,
-}
-
-impl ListEntry {
-    fn sort_key(&self) -> SortKey {
-        (self.at, self.id)
-    }
-}
-
-impl Query for ReadUserList {
-    const NAME: &'static str = "user_list";
-    type Output = UserList;
-
-    fn slot(&self) -> u16 {
-        self.user.slot()
+        Ok(page)
     }
 
-    fn run(&self, shard: &LocalShard) -> Result<UserList, QueryError> {
-        let entries = shard.list_entries(&self.user)?.into_iter();
-        Ok(UserList {
-            entries: entries
-                .map(|(id, ConversationListEntry { to, at, muted, pinned, archived, .. })| {
-                    ListEntry {
-                        id,
-                        to,
-                        at,
-                        muted,
-                        pinned,
-                        archived,
-                        #[cfg(feature = "testing")]
-                        simulated: Default::default(),
-                    }
-                })
-                .collect(),
-            has_session: !shard.devices(&self.user)?.is_empty(),
-        })
-    }
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-struct ReadLastActivity {}
-
-impl KeyRead for ReadLastActivity {
-    const NAME: &'static str = "list_last_activity";
-    const KEYS_PER_YIELD: usize = 64;
-    const KEYS_PER_QUERY: usize = 1024;
-    type Key = ConversationId;
-    type Value = Option<Timestamp>;
-
-    fn slot(&self, id: &ConversationId) -> u16 {
-        id.slot()
-    }
-
-    fn read(
-        &self,
-        replica: &ShardReader,
-        id: &ConversationId,
-    ) -> Result<Option<Timestamp>, StoreError> {
-        Ok(replica.head(*id)?.map(|head| head.last_at))
-    }
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-struct ReadSummary {
-    user: UserId,
-}
-
-impl KeyRead for ReadSummary {
-    const NAME: &'static str = "list_summaries";
-    const IS_BACKGROUND: bool = true;
-    const KEYS_PER_YIELD: usize = 1;
-    const KEYS_PER_QUERY: usize = history::LIMIT_MAX as usize;
-    type Key = ConversationId;
-    type Value = Option<ConversationSummary>;
-
-    fn slot(&self, id: &ConversationId) -> u16 {
-        id.slot()
-    }
-
-    fn read(
-        &self,
-        replica: &ShardReader,
-        id: &ConversationId,
-    ) -> Result<Option<ConversationSummary>, StoreError> {
-        ConversationSummary::read(replica, *id, &self.user)
-    }
-}
-
-/// What a user's list shows of one conversation.
-#[derive(Serialize, Deserialize)]
-pub struct ConversationSummary {
-    /// The conversation that is summarised.
-    pub id: ConversationId,
-    /// The conversation's view for the user.
-    pub view: ConversationView,
-    /// The application's data of a group.
-    pub custom: Option<CustomData>,
-    /// How many messages the user has not read.
-    pub unread: Unread,
-    /// Its newest message that the user may see.
-    pub last_message: Option<LastMessage>,
-}
-
-/// The newest message that the user may see. A handshake has no key material, because a page of
-/// handshakes would be very large.
-#[derive(Serialize, Deserialize)]
-pub struct LastMessage {
-    /// The message as it was sent.
-    pub message: Message,
-    /// The message's edits, deletion and reactions, if it has any.
-    pub patch: Option<MessagePatch>,
-    /// Whether the recipients have received and read it.
-    pub status: DeliveryStatus,
-}
-
-impl ConversationSummary {
-    /// Returns about how many bytes its content takes in a response.
-    fn response_bytes(&self) -> usize {
-        let last = self.last_message.as_ref();
-        last.map_or(0, |last| message_bytes(&last.message, last.patch.as_ref()))
-            + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
-    }
-
-    /// Returns `None` if `user` is no longer a member.
+    /// Returns up to `limit` entries of `user` that have changed after `since`. The reads are
+    /// linearizable.
     ///
     /// # Errors
-    /// On a storage error.
-    pub(crate) fn read(
-        replica: &ShardReader,
-        id: ConversationId,
+    /// `cursor_expired` if the token is not of this `owner`, and `unavailable` if the user's shard
+    /// cannot be read.
+    pub async fn changes(
+        &self,
         user: &UserId,
-    ) -> Result<Option<Self>, StoreError> {
-        let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
-        let Some(visible_from) = view.visible_from(user) else { return Ok(None) };
-        let after = Seq(visible_from.0 - 1);
-        let before = Some(view.head.last_seq.next());
-        let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
-        let last = replica.messages(id, span)?.pop();
-        let unread = history::unread_count(replica, id, &view, user, CountFor::Request)?;
-        let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
-        let custom = if is_group { replica.group_custom(id)? } else { None };
-        let last_message = last.map(|last| LastMessage::read(replica, &view, last)).transpose()?;
-        Ok(Some(Self { id, view, custom, unread, last_message }))
-    }
-}
-
-impl LastMessage {
-    fn read(
-        replica: &ShardReader,
-        view: &ConversationView,
-        mut message: Message,
-    ) -> Result<Self, StoreError> {
-        message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
-        let messages = std::slice::from_ref(&message);
-        let mut patches = history::patches(replica, message.conversation, &view.head, messages)?;
-        // Only a group's counts need the sender's progress.
-        let statuses = match view.head.kind {
-            ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
-            ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,
-        };
-        let patch = patches.remove(&message.seq);
-        let status = statuses.status_of(&message);
-        Ok(Self { message, patch, status })
-    }
-}
-
-fn strip_key_material(payload: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
-    match &payload.content {
-        MlsContent::Message(_) => payload,
-        MlsContent::Handshake(handshake) => {
-            let stripped = Handshake { change: handshake.change, ..Handshake::default() };
-            Arc::new(EncryptedPayload {
-                epoch: payload.epoch,
-                content: MlsContent::Handshake(stripped),
-                silent: payload.silent,
-            })
+        owner: TokenOwner,
+        since: &ListToken,
+        limit: usize,
+    ) -> Result<ListPage, Problem> {
+        let _scan = self.scan_locks.lock(user).await;
+        let selection = Selection::Changes { after: since.version, limit };
+        let window =
+            ListWindow::read(&self.shards, user, selection, Recency::Linearizable, None).await?;
+        if since.owner != owner || since.version > window.head.version {
+            let detail = "the list's changes since this token are unknown; read the list again";
+            return Err(Problem::new(ProblemCode::CursorExpired, detail).with_field("since"));
         }
+        let now = self.clock.now();
+        let cursor = since.cursor.filter(|(at, _)| at.0.abs_diff(now.0) < CURSOR_TTL_MS);
+        let token = ListToken { owner, version: since.version, ..ListToken::default() };
+        let is_incomplete = !window.unavailable.is_empty();
+        let mut page = ListPage { token, is_incomplete, ..ListPage::default() };
+        // Live entries come first, each with its stamp.
+        let mut changed: Vec<(ListEntry, Option<Stamp>)> = Vec::new();
+        let states = self.live_states(user, &window, Recency::Linearizable).await?;
+        for (entry, state) in window.live.iter().zip(states) {
+            match state {
+                Lookup::Member(state) => {
+                    let stamp = state.stamp(entry);
+                    if since.stamps.contains(&stamp) {
+                        page.token.add_stamp(stamp);
+                    } else if cursor.is_none_or(|(_, last)| entry.id > last) {
+                        changed.push((entry.clone(), Some(stamp)));
+                    }
+                }
+                Lookup::Left => page.removed.push(entry.id),
+                Lookup::Unavailable => page.unavailable.push(entry.clone()),
+            }
+        }
+        changed.extend(window.selected.iter().map(|entry| (entry.clone(), None)));
+        let last_live = self.report_changes(user, &window, changed, limit, &mut page).await?;
+        if page.has_more_changes {
+            page.token.cursor = last_live.map(|id| (now, id)).or(cursor);
+        }
+        let reported = window.removed.iter().filter(|(version, _)| *version <= page.token.version);
+        page.removed.extend(reported.map(|(_, id)| *id));
+        page.removed.sort_unstable();
+        page.removed.dedup();
+        Ok(page)
+    }
+
+    /// Adds as many of the `changed` entries to `page` as fit, and advances its token past them.
+    /// Returns the last live one.
+    async fn report_changes(
+        &self,
+        user: &UserId,
+        window: &ListWindow,
+        mut changed: Vec<(ListEntry, Option<Stamp>)>,
+        limit: usize,
+        page: &mut ListPage,
+    ) -> Result<Option<ConversationId>, Problem> {
+        let mut is_complete = changed.len() <= limit;
+        changed.truncate(limit);
+        let entries: Vec<ListEntry> = changed.iter().map(|(entry, _)| entry.clone()).collect();
+        let summaries = self.summaries(user, window, &entries).await?;
+        let mut size = PageSize::new(PAGE_BYTES_MAX);
+        let mut last_live = None;
+        // The version must not pass a change that could not be read.
+        let mut is_blocked = false;
+        for ((entry, stamp), summary) in changed.into_iter().zip(summaries) {
+            let ListEntry { id, version, .. } = entry;
+            match summary {
+                Lookup::Member(_) if page.entries.iter().any(|(_, listed)| listed.id == id) => {}
+                Lookup::Member(summary) if !size.try_add(summary.response_bytes()) => {
+                    is_complete = false;
+                    break;
+                }
+                Lookup::Member(summary) => {
+                    stamp.into_iter().for_each(|stamp| page.token.add_stamp(stamp));
+                    page.entries.push((summary, entry));
+                }
+                Lookup::Left => page.removed.push(id),
+                Lookup::Unavailable => {
+                    is_blocked |= stamp.is_none();
+                    page.unavailable.push(entry);
+                }
+            }
+            match stamp {
+                Some(_) => last_live = Some(id),
+                None if !is_blocked => page.token.version = version,
+                None => {}
+            }
+        }
+        if is_complete && !is_blocked {
+            page.token.version = window.changes_end.unwrap_or(window.head.version);
+        }
+        if planted::bug(planted::Bug::ListTokenSkipsChanges) {
+            page.token.version = window.head.version;
+        }
+        page.has_more_changes = !is_blocked && (!is_complete || window.changes_end.is_some());
+        Ok(last_live)
+    }
+
+    /// Returns the summary of one conversation of `user` in a monotonic read, or `None` if they are not
+    /// a member.
+    ///
+    /// # Errors
+    /// `unavailable` if the conversation's shard cannot be read.
+    pub async fn summary(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+    ) -> Result<Option<ConversationSummary>, Problem> {
+        let read = ReadSummary { user: user.clone() };
+        Ok(read_keys(&self.shards, Recency::Monotonic, &read, &[id]).await?.pop().flatten())
+    }
+
+    async fn live_states(
+        &self,
+        user: &UserId,
+        window: &ListWindow,
+        recency: Recency,
+    ) -> Result<Vec<Lookup<ConversationState>>, Problem> {
+        let read = ReadState { user: user.clone() };
+        let remaining = window.remaining(recency);
+        let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
+        // The user may have joined after the shard was asked for its active conversations.
+        let is_unsure = |state: &Lookup<_>| remaining != recency && matches!(state, Lookup::Left);
+        let unsure = window.live.iter().zip(&states).filter(|(_, state)| is_unsure(state));
+        let unsure = Vec::from_iter(unsure.map(|(entry, _)| entry.clone()));
+        let current = look_up(&self.shards, window, recency, &read, &unsure).await?;
+        for (state, current) in states.iter_mut().filter(|state| is_unsure(state)).zip(current) {
+            *state = current;
+        }
+        Ok(states)
+    }
+
+    /// Must follow [`Self::live_states`], which has brought the shards up to date.
+    async fn summaries(
+        &self,
+        user: &UserId,
+        window: &ListWindow,
+        entries: &[ListEntry],
+    ) -> Result<Vec<Lookup<ConversationSummary>>, Problem> {
+        let read = ReadSummary { user: user.clone() };
+        look_up(&self.shards, window, Recency::Monotonic, &read, entries).await
     }
 }

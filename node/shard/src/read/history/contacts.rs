@@ -11,7 +11,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use chat::{ConversationId, ListTarget, Member, UserId};
+use chat::{ConversationId, Member, UserId};
 use futures::future::join;
 use proto::Problem;
 use runtime::pool::AccountLocks;
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::batch::{Batch, KeyRead, read_each};
 use super::is_contact_group;
 use crate::problems;
+use crate::read::conversation_lists::ListPages;
 use crate::read::query::{QueryServer, Recency, Shards};
 use crate::state::ShardReader;
 
@@ -46,7 +47,7 @@ pub(super) fn register_queries(server: &QueryServer) {
 ///
 /// Blocks are always read linearizably. Otherwise, a contact found in monotonic reads counts even if
 /// catching up failed; `false` needs linearizable reads. The user's conversation list, which may be
-/// long, is read once.
+/// long, is read at most once.
 ///
 /// # Errors
 /// If a read that the answer needs failed.
@@ -138,9 +139,15 @@ impl ContactSearch {
         if !self.has_visited_direct {
             found = self.visit_direct(shards, user).await;
         }
-        let mut groups = self.remaining_groups(shards, user).await?;
+        let mut groups = VecDeque::new();
+        let mut list = ListPages::after(user, self.cursor);
         let mut rows = 0;
-        while !groups.is_empty() && !self.undecided.is_empty() {
+        while !self.undecided.is_empty() {
+            if groups.is_empty() {
+                let Some(page) = list.next_groups(shards).await? else { break };
+                groups.extend(page);
+                continue;
+            }
             if rows >= rows_max {
                 return Ok(found);
             }
@@ -161,21 +168,6 @@ impl ContactSearch {
         }
         self.is_complete = true;
         Ok(found)
-    }
-
-    async fn remaining_groups(
-        &self,
-        shards: &Shards,
-        user: &UserId,
-    ) -> Result<VecDeque<ConversationId>, Problem> {
-        if self.undecided.is_empty() {
-            return Ok(VecDeque::new());
-        }
-        let entries = shards.list_entries(user).await?.into_iter();
-        let groups = entries.filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
-        let ids: BTreeSet<_> =
-            groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect();
-        Ok(ids.into_iter().collect())
     }
 
     /// Rules out the candidates who have blocked `user`, and returns those who are contacts through

@@ -17,16 +17,15 @@ const CLOCK_SKEW_MAX_MS: u64 = 5_000;
 /// What the user's shard knows of a device's start in one conversation.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct DeviceStart {
-    /// The value in [`Device::start_seqs`], or 0 for a conversation that is newer than the device.
+    /// The result of [`Device::start_seq`].
     stored: Seq,
     signed_in_at: Timestamp,
 }
 
 impl DeviceStart {
-    /// Returns where `device` starts in conversation `id`.
-    pub fn new(device: &Device, id: ConversationId) -> Self {
-        let stored = device.start_seqs.get(&id).copied().unwrap_or_default();
-        Self { stored, signed_in_at: device.created_at }
+    /// Takes the result of [`Device::start_seq`], and when that device signed in.
+    pub fn new(stored: Seq, signed_in_at: Timestamp) -> Self {
+        Self { stored, signed_in_at }
     }
 
     /// Returns the seq after which the device of `user` starts in conversation `id`, which ends at

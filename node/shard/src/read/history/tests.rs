@@ -233,8 +233,8 @@ async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
     let id = ConversationId::direct(&alice.user, &bob.user);
     let unread = || {
         let view = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
-        let unread = unread_count(&fake, id, &view, &bob.user, CountFor::Request);
-        unread.map(|it| (it.count, it.is_capped)).expect("memory")
+        let unread = unread_messages(&fake, id, &view, &bob.user).expect("memory").unread;
+        (unread.count, unread.is_capped)
     };
     let send = |from: &Identity, to: &str, numbers: std::ops::Range<u32>| {
         numbers.for_each(|number| _ = fake.send_direct(from, to, &format!("later {number}")));
@@ -264,6 +264,8 @@ async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
     }
     assert_eq!(unread(), (998, false));
     send(&bob, "alice", 50..5500);
+    assert_eq!(unread(), (998, false));
+    send(&bob, "alice", 5500..17_500);
     assert_eq!(unread(), (0, true), "one count reads a bounded number of own messages");
 }
 
@@ -301,7 +303,7 @@ async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let conversation = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
     fake.send_direct(&bob, "alice", "meanwhile");
     assert_eq!(
-        unread_count(&fake, id, &conversation, &bob.user, CountFor::Request).expect("memory").count,
+        unread_messages(&fake, id, &conversation, &bob.user).expect("memory").unread.count,
         3
     );
 }

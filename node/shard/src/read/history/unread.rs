@@ -1,109 +1,110 @@
 //! Counts a user's unread messages, and finds how far a conversation has been delivered to them.
 //!
 //! There is one rule. A message is unread if it is [news](ConversationView::news_after) to the user,
-//! follows their read position, and [notifies](Message::notifies) them. The
-//! messages are read, newest first, so a count is exact unless it says that it stopped early.
+//! follows their read position, and [notifies](chat::Message::notifies) them. The
+//! [unread index](UnreadBlock) is read newest first, so a count is exact unless it says that it
+//! stopped early.
 
-use chat::{ConversationId, ConversationView, Message, Seq, UserId};
+use chat::limits::UNREAD_MAX;
+use chat::{ConversationId, ConversationView, Seq, Unread, UnreadBlock, UserHash, UserId};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
-use super::scan::{ROWS_PER_STEP, SCAN_BYTES_MAX};
+use super::scan::find_message;
 use super::{Direction, MessageRange};
 use crate::state::ShardReader;
 
-/// The highest count of one conversation.
-pub const UNREAD_MAX: u64 = 1000;
-/// The most messages that one count reads, including the user's own.
-const SCAN_MAX: u64 = 5000;
+/// The blocks of one scan: enough for [`UNREAD_MAX`] consecutive messages.
+const BLOCKS_PER_SCAN: u64 = UNREAD_MAX / chat::UNREAD_BLOCK_SEQS + 2;
+/// The most scans of one count. They pass about 16,000 messages, including the user's own.
+const SCANS_MAX: usize = 16;
+/// The most messages of the user that are passed in search of one from someone else.
+const OWN_MESSAGES_MAX: usize = 1000;
 
-/// A number of unread messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unread {
-    /// At most [`UNREAD_MAX`] for one conversation.
-    pub count: u64,
-    /// The count stopped at a limit, so there may be more.
-    pub is_capped: bool,
+/// A user's unread messages in one conversation.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct UnreadMessages {
+    /// How many there are.
+    pub unread: Unread,
+    /// How many of the counted ones mention the user.
+    pub mentions: u64,
+    /// The newest one; 0 if there is none.
+    pub newest: Seq,
 }
 
-/// Who waits for a count, which decides how many bytes it may read.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum CountFor {
-    /// A request, whose caller is charged. [`UNREAD_MAX`] messages of the largest size are counted.
-    Request,
-    /// A push notification, for which nobody is charged.
-    Push,
-}
-
-/// Returns how many messages `user` has not read; none for a non-member. `view` must have been read
+/// Returns the messages that `user` has not read; none for a non-member. `view` must have been read
 /// for `user`.
 ///
 /// # Errors
 /// On a storage error.
-pub fn unread_count(
+pub fn unread_messages(
     replica: &ShardReader,
     id: ConversationId,
     view: &ConversationView,
     user: &UserId,
-    purpose: CountFor,
-) -> Result<Unread, StoreError> {
-    let Some(news_after) = view.news_after(user) else { return Ok(Unread::default()) };
-    let bytes_max = match purpose {
-        CountFor::Request => 32 * SCAN_BYTES_MAX,
-        CountFor::Push => SCAN_BYTES_MAX,
-    };
-    let after = news_after.max(view.user_progress(user).read);
-    count(replica, id, after, view.head.last_seq, UNREAD_MAX, bytes_max, |message| {
-        message.notifies(user)
-    })
+) -> Result<UnreadMessages, StoreError> {
+    let mut found = UnreadMessages::default();
+    let Some(news_after) = view.news_after(user) else { return Ok(found) };
+    let seqs = news_after.max(view.user_progress(user).read).next()..=view.head.last_seq;
+    if seqs.is_empty() {
+        return Ok(found);
+    }
+    let user = UserHash::new(user);
+    let first_block = UnreadBlock::number_of(*seqs.start());
+    let mut end = UnreadBlock::number_of(*seqs.end()) + 1;
+    for _ in 0..SCANS_MAX {
+        let start = end.saturating_sub(BLOCKS_PER_SCAN).max(first_block);
+        for (number, block) in replica.unread_blocks(id, start..end)? {
+            let items =
+                block.items().filter(|it| seqs.contains(&it.seq(number)) && !it.is_from(user));
+            for item in Vec::from_iter(items).into_iter().rev() {
+                if found.unread.count == UNREAD_MAX {
+                    found.unread.is_capped = true;
+                    return Ok(found);
+                }
+                found.unread.count += 1;
+                found.mentions += u64::from(item.mentions(user));
+                found.newest = found.newest.max(item.seq(number));
+            }
+        }
+        if start == first_block {
+            return Ok(found);
+        }
+        end = start;
+    }
+    found.unread.is_capped = true;
+    Ok(found)
 }
 
 /// Returns the seq up to which some device of `user` has received the conversation, or its last seq
-/// if no message from another user is undelivered, as in any channel.
+/// if no message from another user is undelivered, as in any channel. `view` must have been read for
+/// `user`.
 ///
 /// # Errors
 /// On a storage error.
-pub(crate) fn delivered_up_to(
+pub fn delivered_up_to(
     replica: &ShardReader,
     id: ConversationId,
+    view: &ConversationView,
     user: &UserId,
 ) -> Result<Seq, StoreError> {
-    let Some(view) = replica.view(id, &[user])? else { return Ok(Seq(0)) };
     let last = view.head.last_seq;
     let visible_from = view.visible_from(user).filter(|_| !view.head.is_channel());
     let Some(visible_from) = visible_from else { return Ok(last) };
     let delivered = view.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
-    let others = count(replica, id, delivered, last, 0, SCAN_BYTES_MAX, |it| it.sender != *user)?;
-    Ok(if others.is_capped { delivered } else { last })
-}
-
-/// Counts the messages after `after` and up to `last` that satisfy `counts`.
-fn count(
-    replica: &ShardReader,
-    id: ConversationId,
-    after: Seq,
-    last: Seq,
-    count_max: u64,
-    bytes_max: usize,
-    counts: impl Fn(&Message) -> bool,
-) -> Result<Unread, StoreError> {
-    let mut count = 0;
-    let mut bytes = 0;
-    let mut before = last.next();
-    while after.next() < before {
-        if bytes >= bytes_max || last.next().0 - before.0 >= SCAN_MAX {
-            return Ok(Unread { count, is_capped: true });
-        }
-        let limit = ROWS_PER_STEP;
+    let mut own = 0;
+    // The newest message alone nearly always decides.
+    for limit in [1, OWN_MESSAGES_MAX] {
         let direction = Direction::NewestFirst;
-        let step =
-            replica.messages(id, MessageRange { after, before: Some(before), limit, direction })?;
-        before = step.last().map_or(after, |oldest| oldest.seq);
-        bytes += step.iter().map(|message| message.body.byte_len()).sum::<usize>();
-        count += step.iter().filter(|message| counts(message)).count() as u64;
-        if count > count_max {
-            return Ok(Unread { count: count_max, is_capped: true });
+        let range = MessageRange { after: delivered, before: Some(last.next()), limit, direction };
+        own = 0;
+        let from_other = find_message(replica, id, range, |message| {
+            own += 1;
+            message.sender != *user
+        })?;
+        if from_other.is_some() {
+            return Ok(delivered);
         }
     }
-    Ok(Unread { count, is_capped: false })
+    Ok(if delivered.0 + own < last.0 { delivered } else { last })
 }

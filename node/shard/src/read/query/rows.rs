@@ -87,7 +87,9 @@ row_queries! {
     ReadNameClaim => name_claim(lowercase: borrowed UserId) -> Option<NameClaim>;
     ReadDevice => device(user: borrowed UserId, device: copied DeviceId) -> Option<Device>;
     ReadDevices => devices(user: borrowed UserId) -> Vec<(DeviceId, Device)>;
-    ReadListEntries => list_entries(user: borrowed UserId) -> Vec<(ConversationId, ConversationListEntry)>;
+    ReadListEntry => list_entry(user: borrowed UserId, id: copied ConversationId) -> Option<ConversationListEntry>;
+    ReadListEntries => list_entries(user: borrowed UserId, after: copied Option<ConversationId>, limit: copied usize)
+        -> Vec<(ConversationId, ConversationListEntry)>;
     ReadBlockedUsers => blocked_users(user: borrowed UserId) -> Vec<UserId>;
     ReadStorage => storage(user: borrowed UserId) -> StorageUsage;
     ReadPushRegistrations => push_registrations(user: borrowed UserId)

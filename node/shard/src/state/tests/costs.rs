@@ -19,15 +19,16 @@ fn batch_writes_each_row_once() {
     shard.run(&sends);
     let (_, _, mut written) = tables.take_counts();
     // A message row and a deduplication record per send; plus the head, two members, the sender state,
-    // five outbox items (two list entries, three usage reports), one feed row and the applied state.
-    assert_eq!(written.len(), 2 * 50 + 11);
+    // five outbox items (two list entries, three usage reports), one feed row, two blocks of the unread index, the activity
+    // and the applied state.
+    assert_eq!(written.len(), 2 * 50 + 14);
     written.sort();
     written.dedup();
-    assert_eq!(written.len(), 2 * 50 + 11);
+    assert_eq!(written.len(), 2 * 50 + 14);
 }
 
 #[test]
-fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
+fn message_in_cached_conversation_reads_at_most_two_rows_and_writes_seven() {
     let tables = Arc::new(CountingTables::default());
     let mut shard = TestShard::open(tables.clone());
     shard.run(&[create_group("team", "alice", &["bob", "carol", "dave"])]);
@@ -40,23 +41,23 @@ fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
     let (gets, scans, written) = tables.take_counts();
     assert_eq!(
         (gets, scans, written.len()),
-        (0, 0, 6),
-        "a device's first message cannot be a duplicate"
+        (1, 0, 7),
+        "the unread index; a device's first message cannot be a duplicate"
     );
     shard.run(&[send(1, "m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans), (1, 0), "the deduplication record");
+    assert_eq!((gets, scans), (2, 0), "also the deduplication record");
     assert_eq!(
         written.len(),
-        6,
-        "message, deduplication record, head, sender state, feed, applied state"
+        7,
+        "message, deduplication record, unread index, head, sender state, feed, applied state"
     );
     shard.run(&[send(1, "m2")]);
     assert_eq!(tables.take_counts().0, 2, "a retry also reads the message");
     shard.machine.shrink_caches(0);
     shard.run(&[send(1, "n1")]);
     let (gets, scans, _) = tables.take_counts();
-    assert_eq!((gets, scans), (1, 1), "after an eviction, also the state");
+    assert_eq!((gets, scans), (3, 1), "after an eviction, also the state and the activity");
 }
 
 #[test]
@@ -124,10 +125,10 @@ fn change_adds_no_cost_to_other_messages() {
     );
     shard.run(&[send("m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans, written.len()), (1, 0, 6), "the same cost as without any change");
+    assert_eq!((gets, scans, written.len()), (2, 0, 7), "the same cost as without any change");
     shard.run(&[change("c2", MessageOp::Delete)]);
     let (_, _, written) = tables.take_counts();
-    assert_eq!(written.len(), 10, "also the erased message and its edit");
+    assert_eq!(written.len(), 11, "also the erased message, its edit and the unread index");
 }
 
 #[test]
@@ -309,7 +310,10 @@ fn list_entry_reads_do_not_depend_on_group_size() {
         let (shard, tables) = confirmed_group(others);
         let entry = ConversationSummary::read(&shard.reader(), team(), &user("m0"));
         let entry = entry.expect("no error").expect("m0 is a member");
-        assert_eq!((entry.view.member_count(), entry.unread.count), (others as usize + 1, 1));
+        assert_eq!(
+            (entry.view.member_count(), entry.messages.unread.count),
+            (others as usize + 1, 1)
+        );
         let last = entry.last_message.expect("the group has a message");
         assert_eq!(last.status.counts, Some((others, 0)));
         tables.take_rows_read()
@@ -343,13 +347,12 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         shard.run(&[send_in_team("alice", backend, "last")]);
         let view = reader.view(team(), &[&alice]).expect("no error").expect("it exists");
         tables.take_rows_read();
-        let unread =
-            history::unread_count(&reader, team(), &view, &alice, history::CountFor::Request);
-        assert_eq!(unread.expect("no error"), history::Unread { count: 1000, is_capped: true });
+        let found = history::unread_messages(&reader, team(), &view, &alice).expect("no error");
+        assert_eq!(found.unread, chat::Unread { count: 1000, is_capped: true });
         tables.take_rows_read()
     });
-    // The scan stops in the step that exceeds the limit.
-    assert_eq!(rows_read, [1008, 1008]);
+    // One scan of the unread index, and no message.
+    assert_eq!(rows_read, [33, 33]);
 }
 
 #[test]
@@ -381,7 +384,7 @@ fn only_confirmations_in_large_groups_write_receipt_rows() {
     for (others, rows) in [(chat::MEMBERS_WITHOUT_SUMMARY_MAX as u64 - 1, 2), (100, 4)] {
         let (mut shard, tables) = confirmed_group(others);
         shard.run(&[send_in_team("alice", 1, "second")]);
-        assert_eq!(tables.take_counts().2.len(), 6, "a message among {others} others");
+        assert_eq!(tables.take_counts().2.len(), 7, "a message among {others} others");
         shard.run(&[confirm_in_team("m0", 2, 2, true, false)]);
         assert_eq!(tables.take_counts().2.len(), rows, "a confirmation among {others} others");
     }
@@ -493,7 +496,7 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
         });
         // Rows read and written by a cold send, a warm one, a read mark, a reaction, a join and a
         // leave. The cold send also reads four rows of state.
-        assert_eq!(costs, [(6, 6), (2, 6), (1, 2), (5, 7), (3, 6), (2, 7)], "{count} members");
+        assert_eq!(costs, [(7, 7), (3, 7), (1, 2), (5, 7), (3, 6), (2, 7)], "{count} members");
         let loaded = shard.reader().conversation(team()).expect("no error").expect("it exists");
         assert_eq!(
             tables.take_rows_read(),

@@ -100,7 +100,12 @@ fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
     let add = |peer| {
         let conversation = direct("alice", peer);
         let to = ListTarget::Peer(user(peer));
-        to_alice(UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) })
+        to_alice(UserCommand::AddToList {
+            conversation,
+            to,
+            joined: ChangeNumber(0),
+            is_unsolicited: false,
+        })
     };
     let remove =
         UserCommand::RemoveFromList { conversation: direct("alice", "bob"), left: ChangeNumber(0) };

@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use chat::{CommitInfo, ConversationListEntry, Refusal};
-use metrics_exporter_prometheus::PrometheusBuilder;
+use chat::{CommitInfo, ConversationListEntry};
 use proto::keys::{self, Key};
 
 use super::*;
@@ -149,7 +148,7 @@ async fn leader_delivers_pending_items() {
     let conversation = direct("alice", "bob");
     let add = |peer| {
         let to = ListTarget::Peer(user(peer));
-        UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) }
+        UserCommand::AddToList { conversation, to, joined: ChangeNumber(0), is_unsolicited: false }
     };
     let submitted = route.submitted.lock().clone();
     assert_eq!(submitted, [(user("alice"), add("bob")), (user("bob"), add("alice"))]);
@@ -228,25 +227,6 @@ async fn reelected_leader_restarts_from_oldest_unacknowledged_item() {
     });
     assert_eq!(outbox_numbers(&shard.await), [0; 0]);
     assert_eq!(route.submitted_for("alice"), 1, "an acknowledged item is not repeated");
-}
-
-#[tokio::test]
-async fn addition_refused_by_full_list_is_counted_once() {
-    let recorder = PrometheusBuilder::new().build_recorder();
-    let _guard = metrics::set_default_local_recorder(&recorder);
-    let route = Arc::new(ScriptedRoute::default());
-    let full = || Ok(Outcome::Refused(Refusal::TooManyConversations { limit: 1 }));
-    // The second item's response is lost: it is retried, but the refused first item is not.
-    route.script.lock().extend([full(), Err(RouteError::Unknown)]);
-    let mut shard = shard_with_route(&route);
-    shard.run(&[send_direct("alice", "bob", 1, "m1", None)]);
-    shard.machine.set_leader_term(Some(1));
-    drain(shard).await;
-    let rendered = recorder.handle().render();
-    assert!(
-        rendered.lines().any(|line| line == "synod_conversations_unlisted_total 1"),
-        "{rendered}"
-    );
 }
 
 #[tokio::test]
@@ -334,9 +314,10 @@ fn delivering_a_link_twice_is_idempotent() {
     let conversation = team();
     let to = ListTarget::Peer(user("bob"));
     let joined = ChangeNumber(0);
-    let command = UserCommand::AddToList { conversation, to: to.clone(), joined };
+    let command =
+        UserCommand::AddToList { conversation, to: to.clone(), joined, is_unsolicited: false };
     let add = Command::User { user: user("alice"), command };
     shard.run(&[register("alice"), add.clone(), add]);
-    let entries = shard.reader().list_entries(&user("alice")).expect("no error");
+    let entries = shard.reader().list_entries(&user("alice"), None, 10).expect("no error");
     assert_eq!(entries, [(conversation, ConversationListEntry::new(to, Timestamp(1000), joined))]);
 }

@@ -88,7 +88,7 @@ fn missing_rows_read_as_none() {
     assert_eq!(reader.cursor(id, DeviceId(1)).expect("no error"), None);
     assert_eq!(reader.user(&alice).expect("no error"), None);
     assert_eq!(reader.device(&alice, DeviceId(1)).expect("no error"), None);
-    assert!(reader.list_entries(&alice).expect("no error").is_empty());
+    assert!(reader.list_entries(&alice, None, 10).expect("no error").is_empty());
 }
 
 #[test]
@@ -108,8 +108,14 @@ fn account_device_and_links_are_read_separately() {
             name: "laptop".to_owned(),
             refresh_digest: digest,
             start_seqs: [(conversation, Seq(3))].into(),
+            list_start: None,
         }),
-        alice(UserCommand::AddToList { conversation, to: to.clone(), joined: ChangeNumber(0) }),
+        alice(UserCommand::AddToList {
+            conversation,
+            to: to.clone(),
+            joined: ChangeNumber(0),
+            is_unsolicited: false,
+        }),
     ]);
     let reader = shard.reader();
     let name = user("alice");
@@ -117,7 +123,7 @@ fn account_device_and_links_are_read_separately() {
     assert_eq!(account.password_hash, "hash");
     let session = reader.device(&name, device).expect("no error").expect("the session is open");
     assert_eq!(session.start_seqs[&conversation], Seq(3));
-    let entries = reader.list_entries(&name).expect("no error");
+    let entries = reader.list_entries(&name, None, 10).expect("no error");
     assert_eq!(
         entries.iter().map(|(id, entry)| (*id, &entry.to)).collect::<Vec<_>>(),
         [(conversation, &to)]
@@ -134,7 +140,8 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
     let target = PushTarget::Webhook { url: "https://a.org/".to_owned(), secret: [3; 32] };
     let conversation = direct("alice", "bob");
     let to = ListTarget::Peer(user("bob"));
-    let listed = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
+    let listed =
+        UserCommand::AddToList { conversation, to, joined: ChangeNumber(0), is_unsolicited: false };
     shard.run(&[
         register("alice"),
         alice(listed),
@@ -145,6 +152,7 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
             name: String::new(),
             refresh_digest: Body::default().digest(),
             start_seqs: [].into(),
+            list_start: None,
         }),
         to_push(PushCommand::Add { device: DeviceId(5), target: target.clone() }),
         to_push(PushCommand::Notify { after: 0, items: vec![(conversation, Seq(5))] }),
@@ -164,7 +172,7 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
     assert!(reader.push_users(name.slot()).expect("no error").is_empty());
     let remaining =
         shard.rows().iter().filter(|(key, _)| key.starts_with(&user_key_prefix(&name))).count();
-    assert_eq!(remaining, 3, "the account, its device and its list entry");
+    assert_eq!(remaining, 4, "the account, its device, and its list entry with one index row");
 }
 
 fn user_key_prefix(user: &UserId) -> Bytes {

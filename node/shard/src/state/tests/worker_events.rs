@@ -47,6 +47,7 @@ fn changes_that_may_leave_a_notification_to_send_are_announced() {
         name: String::new(),
         refresh_digest: chat::Digest([0; 32]),
         start_seqs: Default::default(),
+        list_start: None,
     };
     let to = ListTarget::Peer(user("alice"));
     let joined = ChangeNumber(0);
@@ -55,7 +56,7 @@ fn changes_that_may_leave_a_notification_to_send_are_announced() {
         (UserCommand::Create { password_hash: String::new(), origin }, false),
         (session, false),
         (push(PushCommand::Add { device, target: PushTarget::Fcm { token: "t".into() } }), true),
-        (UserCommand::AddToList { conversation, to, joined }, true),
+        (UserCommand::AddToList { conversation, to, joined, is_unsolicited: false }, true),
         (push(PushCommand::Notify { after: 0, items: vec![(conversation, Seq(1))] }), true),
         (push(PushCommand::MarkPushed { after: 0, up_to: 1 }), true),
         (push(PushCommand::Replay { from: 1 }), true),

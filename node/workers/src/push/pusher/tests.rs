@@ -349,7 +349,10 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
     assert!(servers.0.lock().is_empty());
     let to = chat::ListTarget::Peer(user("anna"));
     let joined = chat::ChangeNumber(0);
-    fake.apply_user(&ben, &UserCommand::AddToList { conversation, to, joined });
+    fake.apply_user(
+        &ben,
+        &UserCommand::AddToList { conversation, to, joined, is_unsolicited: false },
+    );
     // The user's shard publishes this event when it applies the addition.
     hints.on_events(&[ShardEvent::PushStateChanged(ben)]);
     sleep(SETTLE).await;

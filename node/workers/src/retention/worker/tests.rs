@@ -263,7 +263,7 @@ async fn deleted_channel_is_found_by_the_scan_until_its_members_are_purged() {
     fake.apply(id, &Command::AddMembers { by: carol.user.clone(), members, passive: false });
     fake.apply(id, &Command::DeleteGroup { by: carol.user });
     let is_indexed = || fake.conversations_with_retention(id.slot()).expect("memory").contains(&id);
-    let is_listed = || !fake.list_entries(&dave.user).expect("memory").is_empty();
+    let is_listed = || !fake.list_entries(&dave.user, None, 10).expect("memory").is_empty();
     assert!(is_indexed() && is_listed());
     let before = *fake.command_count.lock();
     assert_eq!(worker.check(id, fake.clock.now(), None).await.1.next, None);
@@ -290,7 +290,7 @@ async fn deleted_direct_conversation_loses_the_handshake_of_a_blocked_and_delete
         assert!(matches!(fake.apply(id, command), chat::Outcome::Accepted(_)), "{command:?}");
     }
     assert_eq!(fake.group_info(id).expect("in memory"), None);
-    assert!(fake.list_entries(&anna).expect("in memory").is_empty());
+    assert!(fake.list_entries(&anna, None, 10).expect("in memory").is_empty());
     let read = |user| shard::read::history::visible_history(&fake, user, id);
     assert!(read(&anna).is_err());
     assert!(matches!(read(&carl), Ok(None)), "others do not learn that it existed");

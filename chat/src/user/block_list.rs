@@ -1,13 +1,10 @@
-//! A user's block list, and the flags of their conversation list entries.
+//! A user's block list.
 
-use super::{
-    ListFlag, User, UserApplyResult, UserWriteSet, accepted, list_entry_changed, no_op, refused,
-};
+use super::{User, UserApplyResult, UserWriteSet, accepted, no_op, refused};
 use crate::id::UserId;
 use crate::limits::BLOCKS_MAX;
-use crate::number::{Seq, Timestamp};
+use crate::number::Timestamp;
 use crate::outcome::Refusal;
-use crate::slot::ConversationId;
 
 /// Maximum number of entries. Proposers enforce [`BLOCKS_MAX`] beforehand; the rest is for
 /// concurrent blocks and for lifted ones.
@@ -47,76 +44,6 @@ pub(super) fn list_block(
     }
     user.blocks.insert(other.clone(), entry);
     writes.blocks.insert(other.clone());
-    accepted(at, None, writes)
-}
-
-/// Mutes or unmutes a conversation. Unmuting counts the messages up to `last_seq` as notified.
-pub(super) fn set_muted(
-    user: &mut User,
-    at: Timestamp,
-    id: ConversationId,
-    muted: bool,
-    last_seq: Seq,
-) -> UserApplyResult {
-    let Some(entry) = user.conversations.get_mut(&id) else {
-        return refused(Refusal::NoSuchConversation);
-    };
-    if std::mem::replace(&mut entry.muted, muted) == muted {
-        return no_op(at);
-    }
-    let mut writes = list_entry_changed(id);
-    for (push, registration) in user.pushes.iter_mut().filter(|_| !muted) {
-        let notified = registration.notified_seqs.entry(id).or_default();
-        *notified = last_seq.max(*notified);
-        writes.push.notified_seqs.insert((*push, id));
-    }
-    accepted(at, None, writes)
-}
-
-pub(super) fn set_flag(
-    user: &mut User,
-    at: Timestamp,
-    id: ConversationId,
-    flag: ListFlag,
-    on: bool,
-) -> UserApplyResult {
-    let Some(entry) = user.conversations.get_mut(&id) else {
-        return refused(Refusal::NoSuchConversation);
-    };
-    let stored = match flag {
-        ListFlag::Pinned => &mut entry.pinned,
-        ListFlag::Archived => &mut entry.archived,
-    };
-    match std::mem::replace(stored, on) == on {
-        true => no_op(at),
-        false => accepted(at, None, list_entry_changed(id)),
-    }
-}
-
-pub(super) fn rewind(
-    user: &mut User,
-    at: Timestamp,
-    conversation: ConversationId,
-    last_seq: Seq,
-) -> UserApplyResult {
-    let lower = |seq: &mut Seq| {
-        let is_ahead = *seq > last_seq && !super::Device::is_deferred_start(*seq);
-        if is_ahead {
-            *seq = last_seq;
-        }
-        is_ahead
-    };
-    let mut writes = UserWriteSet::default();
-    for (id, device) in &mut user.devices {
-        if device.start_seqs.get_mut(&conversation).is_some_and(lower) {
-            writes.devices.insert(*id);
-        }
-    }
-    for (id, push) in &mut user.pushes {
-        if push.notified_seqs.get_mut(&conversation).is_some_and(lower) {
-            writes.push.notified_seqs.insert((*id, conversation));
-        }
-    }
     accepted(at, None, writes)
 }
 

@@ -1,0 +1,127 @@
+//! The unread index: who sent each message and whom it mentions, stored apart from the bodies so that
+//! counting reads a few small rows (decision 0096).
+//!
+//! It has only the messages that [notify](Message::notifies) anyone, and no imported or expired ones.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::id::UserId;
+use crate::message::Message;
+use crate::number::Seq;
+
+/// How many consecutive seqs share a block. Each message rewrites its block.
+pub const UNREAD_BLOCK_SEQS: u64 = 32;
+
+const HASH_BYTES: usize = 6;
+/// An item starts with the offset of its seq in the block, and the number of its mentions.
+const ITEM_HEADER_BYTES: usize = 2;
+
+const _: () = assert!(UNREAD_BLOCK_SEQS <= 256 && crate::limits::MENTIONS_MAX < 256);
+
+/// A user's unread messages in one conversation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unread {
+    /// At most [`UNREAD_MAX`](crate::limits::UNREAD_MAX).
+    pub count: u64,
+    /// The count stopped at a limit, so there may be more.
+    pub is_capped: bool,
+}
+
+/// The first 48 bits of the SHA-256 of a user id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UserHash([u8; HASH_BYTES]);
+
+impl UserHash {
+    /// Hashes the id of `user`.
+    pub fn new(user: &UserId) -> Self {
+        let hash = Sha256::digest(user.as_str());
+        Self(std::array::from_fn(|index| hash[index]))
+    }
+}
+
+/// One block of the index, in its stored form: the items in ascending order of seq.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnreadBlock(Vec<u8>);
+
+/// One message of an [`UnreadBlock`].
+#[derive(Clone, Copy, Debug)]
+pub struct UnreadItem<'a>(&'a [u8]);
+
+impl UnreadItem<'_> {
+    /// Returns the message's seq, given the number of its block.
+    pub fn seq(self, block: u64) -> Seq {
+        Seq(block * UNREAD_BLOCK_SEQS + u64::from(self.0[0]))
+    }
+
+    /// Returns whether `user` sent the message.
+    pub fn is_from(self, user: UserHash) -> bool {
+        self.0[ITEM_HEADER_BYTES..].starts_with(&user.0)
+    }
+
+    /// Returns whether the message mentions `user`.
+    pub fn mentions(self, user: UserHash) -> bool {
+        self.0[ITEM_HEADER_BYTES..].chunks(HASH_BYTES).skip(1).any(|hash| hash == user.0)
+    }
+}
+
+impl UnreadBlock {
+    /// Returns the number of the block that has `seq`.
+    pub fn number_of(seq: Seq) -> u64 {
+        seq.0 / UNREAD_BLOCK_SEQS
+    }
+
+    /// Reads a stored block. Returns `None` if it ends within an item.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let block = Self(bytes.to_vec());
+        (block.items().map(|item| item.0.len()).sum::<usize>() == bytes.len()).then_some(block)
+    }
+
+    /// Returns the stored form, or `None` for an empty block, which has no row.
+    pub fn into_bytes(self) -> Option<Vec<u8>> {
+        Some(self.0).filter(|bytes| !bytes.is_empty())
+    }
+
+    /// Returns the messages, oldest first.
+    pub fn items(&self) -> impl Iterator<Item = UnreadItem<'_>> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let hashes = 1 + usize::from(*rest.get(1)?);
+            let (item, after) = rest.split_at_checked(ITEM_HEADER_BYTES + hashes * HASH_BYTES)?;
+            rest = after;
+            Some(UnreadItem(item))
+        })
+    }
+
+    /// Appends `message`, which follows all others of the block, unless it notifies nobody.
+    pub fn push(&mut self, message: &Message) {
+        if message.has_content() && !message.body.is_silent() {
+            self.push_item(message.seq, &UserHash::new(&message.sender).0, &message.body.mentions);
+        }
+    }
+
+    /// Removes the message `seq`, which was deleted or has expired.
+    pub fn remove(&mut self, seq: Seq) {
+        let kept = self.items().filter(|item| item.seq(Self::number_of(seq)) != seq);
+        self.0 = kept.flat_map(|item| item.0).copied().collect();
+    }
+
+    /// Replaces the mentions of the message `seq`.
+    pub fn set_mentions(&mut self, seq: Seq, mentions: &BTreeSet<UserId>) {
+        for item in std::mem::take(self).items() {
+            match item.seq(Self::number_of(seq)) == seq {
+                true => self.push_item(seq, &item.0[ITEM_HEADER_BYTES..][..HASH_BYTES], mentions),
+                false => self.0.extend(item.0),
+            }
+        }
+    }
+
+    fn push_item(&mut self, seq: Seq, sender: &[u8], mentions: &BTreeSet<UserId>) {
+        let count = u8::try_from(mentions.len()).unwrap_or(u8::MAX);
+        self.0.extend([(seq.0 % UNREAD_BLOCK_SEQS) as u8, count]);
+        self.0.extend(sender);
+        self.0.extend(mentions.iter().take(count.into()).flat_map(|user| UserHash::new(user).0));
+    }
+}

@@ -1,0 +1,555 @@
+//! A user's conversation list (decision 0096).
+//!
+//! A message writes nothing here. Once a conversation has been idle for a while, its shard sends each
+//! member a [`SummaryUpdate`], and only then counts it as *dormant*. So an entry's [`EntrySummary`] is
+//! exact unless the conversation is *active*, and readers look up only the active ones.
+//!
+//! The list has no size limit, so it is never loaded whole. The caller prefetches the entries that a
+//! command [names](super::UserCommand::list_entries_to_prefetch) into [`User::conversations`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Device, User, UserApplyResult, UserEvent, UserWriteSet, accepted, no_op, push, refused,
+};
+use crate::event::ListTarget;
+use crate::id::DeviceId;
+use crate::limits::UNSOLICITED_PERIOD_MS;
+use crate::number::{ChangeNumber, Seq, Timestamp};
+use crate::outcome::Refusal;
+use crate::slot::ConversationId;
+use crate::unread::Unread;
+
+/// Counts the changes of one user's list.
+///
+/// It stays 0 until the first command that version 0.1 did not have, so that replicas agree however
+/// much of the old log each of them replays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ListVersion(pub u64);
+
+/// What is stored about a user's list as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListHead {
+    /// The version of the last change or sign-in.
+    pub version: ListVersion,
+    /// The sum over the summaries of the entries that are not muted.
+    pub unread: UnreadTotal,
+    /// The devices that have confirmed a change in a conversation that was then summarised.
+    pub confirms_changes: BTreeSet<DeviceId>,
+    /// What other users have added lately.
+    pub unsolicited: UnsolicitedCount,
+}
+
+/// A sum of the unread counts of conversations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreadTotal {
+    /// The unread messages.
+    pub messages: u64,
+    /// The conversations that have any.
+    pub conversations: u64,
+    /// The conversations whose count is [capped](Unread::is_capped).
+    pub capped: u64,
+}
+
+impl UnreadTotal {
+    /// Adds the count of one conversation.
+    pub fn add(&mut self, unread: Unread) {
+        self.messages += unread.count;
+        self.conversations += u64::from(unread.count > 0);
+        self.capped += u64::from(unread.is_capped);
+    }
+
+    /// Takes out a count that was added.
+    pub fn remove(&mut self, unread: Unread) {
+        self.messages = self.messages.saturating_sub(unread.count);
+        self.conversations = self.conversations.saturating_sub(u64::from(unread.count > 0));
+        self.capped = self.capped.saturating_sub(u64::from(unread.is_capped));
+    }
+}
+
+/// The conversations that other users have added to a list within one period of
+/// [`UNSOLICITED_PERIOD_MS`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsolicitedCount {
+    /// When the period ends.
+    pub until: Timestamp,
+    /// The groups and channels.
+    pub groups: u64,
+    /// The direct conversations.
+    pub direct: u64,
+}
+
+impl UnsolicitedCount {
+    /// Returns the count of the period that includes `now`.
+    #[must_use]
+    pub fn at(self, now: Timestamp) -> Self {
+        let until = Timestamp(now.0.saturating_add(UNSOLICITED_PERIOD_MS));
+        if now < self.until { self } else { Self { until, groups: 0, direct: 0 } }
+    }
+}
+
+/// An entry in a user's conversation list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConversationListEntry {
+    /// The peer or group that the conversation is with.
+    pub to: ListTarget,
+    /// When the entry was added.
+    pub at: Timestamp,
+    /// The change that added the user to the conversation; 0 if there was none or it is unknown.
+    pub joined: ChangeNumber,
+    /// Whether the conversation's messages cause no push notifications.
+    pub muted: bool,
+    /// Whether the user keeps it at the top of their list.
+    pub pinned: bool,
+    /// Whether the user has put it out of sight.
+    pub archived: bool,
+    /// The list's version at the entry's last change.
+    pub version: ListVersion,
+    /// The conversation as it last became dormant. A channel never does.
+    pub summary: Option<EntrySummary>,
+    /// The devices that had not confirmed everything as of the summary.
+    pub behind: BTreeSet<DeviceId>,
+    /// Where each current device starts that signed in before the entry's last change, by its
+    /// [`Device::list_version`]. Each change fills it from the summary that it is about to replace.
+    pub device_starts: BTreeMap<ListVersion, Seq>,
+    /// No push registration needs a notification of a message up to this one.
+    pub notified: Seq,
+}
+
+impl ConversationListEntry {
+    /// Returns an entry without flags or summary.
+    pub fn new(to: ListTarget, at: Timestamp, joined: ChangeNumber) -> Self {
+        Self {
+            to,
+            at,
+            joined,
+            muted: false,
+            pinned: false,
+            archived: false,
+            version: ListVersion(0),
+            summary: None,
+            behind: BTreeSet::new(),
+            device_starts: BTreeMap::new(),
+            notified: Seq(0),
+        }
+    }
+
+    /// Returns what the entry contributes to [`ListHead::unread`].
+    pub fn counted_unread(&self) -> Unread {
+        self.summary.filter(|_| !self.muted).map(|summary| summary.unread).unwrap_or_default()
+    }
+
+    /// Returns the time by which the indexes sort the entry.
+    pub fn last_activity(&self) -> Timestamp {
+        self.summary.map_or(self.at, |summary| summary.last_at)
+    }
+
+    /// Returns the indexes that have the entry.
+    pub fn indexes(&self) -> impl Iterator<Item = ListIndex> {
+        ListIndex::ALL.into_iter().filter(|index| match (index, self.summary) {
+            (index, None) => *index == ListIndex::WithoutSummary,
+            (ListIndex::WithoutSummary, Some(_)) => false,
+            (ListIndex::Unarchived, Some(_)) => !self.archived,
+            (ListIndex::Archived, Some(_)) => self.archived,
+            (ListIndex::Pinned, Some(_)) => self.pinned,
+            (ListIndex::Unread, Some(summary)) => summary.unread.count > 0,
+            (ListIndex::Undelivered, Some(summary)) => summary.delivered < summary.last_seq,
+            (ListIndex::Unnotified, Some(summary)) => self.notified < summary.last_seq,
+        })
+    }
+
+    /// Returns the highest seq that the entry refers to.
+    pub fn highest_seq(&self) -> Seq {
+        let last_seq = self.summary.map(|summary| summary.last_seq);
+        self.device_starts.values().copied().chain(last_seq).fold(self.notified, Seq::max)
+    }
+
+    /// Lowers every position to `last_seq`, because the conversation has lost its later messages.
+    pub fn rewind(&mut self, last_seq: Seq) {
+        let summary = self.summary.iter_mut();
+        let of_summary =
+            summary.flat_map(|it| [&mut it.last_seq, &mut it.delivered, &mut it.unseen]);
+        for seq in of_summary.chain(self.device_starts.values_mut()).chain([&mut self.notified]) {
+            *seq = last_seq.min(*seq);
+        }
+    }
+}
+
+/// A subset of a list's entries, sorted by [their last activity](ConversationListEntry::last_activity).
+/// Its number is part of a storage key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListIndex {
+    /// New entries and channels. They are in no other index.
+    WithoutSummary = 0,
+    /// Those that are not archived.
+    Unarchived = 1,
+    /// Those that are archived.
+    Archived = 2,
+    /// Those that are pinned.
+    Pinned = 3,
+    /// Those with unread messages.
+    Unread = 4,
+    /// Those with messages that no device has received.
+    Undelivered = 5,
+    /// Those that may still need a push notification.
+    Unnotified = 6,
+}
+
+impl ListIndex {
+    /// Every index.
+    pub const ALL: [Self; 7] = [
+        Self::WithoutSummary,
+        Self::Unarchived,
+        Self::Archived,
+        Self::Pinned,
+        Self::Unread,
+        Self::Undelivered,
+        Self::Unnotified,
+    ];
+}
+
+/// What one member's list keeps of a dormant conversation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntrySummary {
+    /// The index of the log entry with which the conversation's shard began the deactivation. A later
+    /// summary has a higher one.
+    pub round: u64,
+    /// [`Conversation::position_sum`](crate::Conversation::position_sum). A restore compares it.
+    pub position_sum: u64,
+    /// When the last message was accepted, or the conversation created.
+    pub last_at: Timestamp,
+    /// The seq of the last message.
+    pub last_seq: Seq,
+    /// How far some device has received it; `last_seq` if only the user's own messages follow.
+    pub delivered: Seq,
+    /// The newest unread message, unless a device has received it in the foreground; else 0.
+    pub unseen: Seq,
+    /// The user's unread messages.
+    pub unread: Unread,
+}
+
+/// A new summary, with what the list needs to tell which devices are behind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SummaryUpdate {
+    /// The summary to store.
+    pub summary: EntrySummary,
+    /// The change that added the user; 0 for an initial member.
+    pub joined: ChangeNumber,
+    /// The messages up to this seq are sent to no device: they are imported, expired or hidden.
+    pub skipped: Seq,
+    /// The conversation's last change.
+    pub last_change: ChangeNumber,
+    /// The conversation's last seq at that change.
+    pub last_change_after: Seq,
+    /// The last message and change that each of the user's devices has confirmed, if any.
+    pub cursors: BTreeMap<DeviceId, (Seq, ChangeNumber)>,
+}
+
+impl SummaryUpdate {
+    /// Returns whether a connection of `device`, which starts after `start`, may be sent anything.
+    fn is_behind(&self, device: DeviceId, start: Seq) -> bool {
+        let (delivered, confirmed_change) = self.cursors.get(&device).copied().unwrap_or_default();
+        let start = if Device::is_deferred_start(start) { Seq(0) } else { start };
+        let lacks_messages = delivered.max(start).max(self.skipped) < self.summary.last_seq;
+        // A device that has confirmed no change skips those from before its start.
+        let skips_changes = confirmed_change == ChangeNumber(0) && self.last_change_after < start;
+        let lacks_changes = confirmed_change.next().max(self.joined) <= self.last_change;
+        lacks_messages || (lacks_changes && !skips_changes)
+    }
+}
+
+/// Where a new device starts in the conversations that [`Device::start_seqs`] does not name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListStart {
+    /// The user has no other session. The device starts where earlier ones stopped, not at the end.
+    pub is_only_device: bool,
+    /// The slots whose active conversations were unknown. There the start follows from the time.
+    pub deferred_slots: Vec<Range<u16>>,
+}
+
+impl ListStart {
+    /// Returns the marker for a conversation that could not be read at the sign-in.
+    pub fn deferred_seq(&self) -> Seq {
+        if self.is_only_device { Device::START_AT_UNDELIVERED } else { Device::START_AT_SIGN_IN }
+    }
+}
+
+impl Device {
+    /// Returns the seq after which the device starts in conversation `id`, or
+    /// [a marker](Self::is_deferred_start). `entry` is the conversation's list entry.
+    pub fn start_seq(&self, id: ConversationId, entry: Option<&ConversationListEntry>) -> Seq {
+        if let Some(seq) = self.start_seqs.get(&id) {
+            return *seq;
+        }
+        let Some(start) = &self.list_start else { return Seq(0) };
+        if start.deferred_slots.iter().any(|slots| slots.contains(&id.slot())) {
+            return start.deferred_seq();
+        }
+        entry.and_then(|entry| self.start_in_entry(entry)).unwrap_or_default()
+    }
+
+    /// Returns the start that follows from the summary that `entry` had at the sign-in, if it had one.
+    fn start_in_entry(&self, entry: &ConversationListEntry) -> Option<Seq> {
+        let start = self.list_start.as_ref()?;
+        if entry.version > self.list_version {
+            return entry.device_starts.get(&self.list_version).copied();
+        }
+        entry.summary.map(|it| if start.is_only_device { it.delivered } else { it.last_seq })
+    }
+}
+
+/// A flag of a [`ConversationListEntry`] that only clients interpret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListFlag {
+    /// [`ConversationListEntry::pinned`].
+    Pinned,
+    /// [`ConversationListEntry::archived`].
+    Archived,
+}
+
+/// The flags of one entry after a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntryFlags {
+    /// The listed conversation.
+    pub conversation: ConversationId,
+    /// [`ConversationListEntry::pinned`].
+    pub pinned: bool,
+    /// [`ConversationListEntry::archived`].
+    pub archived: bool,
+    /// [`ConversationListEntry::muted`].
+    pub muted: bool,
+}
+
+impl ListHead {
+    /// Advances the version, starting the count if it is 0.
+    pub(super) fn advance(&mut self) -> ListVersion {
+        self.version.0 += 1;
+        self.version
+    }
+
+    /// Advances the version for a command that version 0.1 also had.
+    fn advance_if_counting(&mut self) -> ListVersion {
+        if self.version == ListVersion(0) { self.version } else { self.advance() }
+    }
+}
+
+/// Applies `change` to an existing entry, as of the list's current version.
+fn update_entry(
+    user: &mut User,
+    id: ConversationId,
+    change: impl FnOnce(&mut ConversationListEntry),
+) -> &mut ConversationListEntry {
+    let entry = user.conversations.get_mut(&id).expect("the caller checked that it exists");
+    // The devices that signed in since the last change rely on the old summary.
+    let start = |device: &Device| Some((device.list_version, device.start_in_entry(entry)?));
+    entry.device_starts = user.devices.values().filter_map(start).collect();
+    entry.version = user.list.version;
+    user.list.unread.remove(entry.counted_unread());
+    change(entry);
+    user.list.unread.add(entry.counted_unread());
+    entry
+}
+
+fn entry_changed(conversation: ConversationId) -> UserWriteSet {
+    UserWriteSet { list_entry: Some(conversation), ..UserWriteSet::default() }
+}
+
+fn flags_changed(conversation: ConversationId, entry: &ConversationListEntry) -> UserEvent {
+    let ConversationListEntry { pinned, archived, muted, .. } = *entry;
+    UserEvent::FlagsChanged(EntryFlags { conversation, pinned, archived, muted })
+}
+
+pub(super) fn add(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    to: &ListTarget,
+    joined: ChangeNumber,
+    is_unsolicited: bool,
+) -> UserApplyResult {
+    if is_unsolicited {
+        count_unsolicited(user, at, to);
+    }
+    if let Some(entry) = user.conversations.get_mut(&id) {
+        if joined <= entry.joined {
+            return no_op(at);
+        }
+        entry.joined = joined;
+        return accepted(at, None, entry_changed(id));
+    }
+    let version = user.list.advance_if_counting();
+    let entry = ConversationListEntry::new(to.clone(), at, joined);
+    user.conversations.insert(id, ConversationListEntry { version, ..entry });
+    let event = UserEvent::AddedToList { conversation: id, to: to.clone() };
+    accepted(at, Some(event), entry_changed(id))
+}
+
+/// Counts an addition by another user.
+fn count_unsolicited(user: &mut User, at: Timestamp, to: &ListTarget) {
+    let mut count = user.list.unsolicited.at(at);
+    match to {
+        ListTarget::Peer(_) => count.direct += 1,
+        ListTarget::Group(_) => count.groups += 1,
+    }
+    user.list.unsolicited = count;
+}
+
+/// Removes an entry, unless the command was delayed and the user has been added to the conversation
+/// again since.
+pub(super) fn remove(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    left: ChangeNumber,
+) -> UserApplyResult {
+    let has_left = |entry: &&ConversationListEntry| left == ChangeNumber(0) || entry.joined <= left;
+    let Some(entry) = user.conversations.get(&id).filter(has_left) else { return no_op(at) };
+    user.list.unread.remove(entry.counted_unread());
+    user.list.advance_if_counting();
+    user.conversations.remove(&id);
+    let event = UserEvent::RemovedFromList { conversation: id };
+    let push = push::forget_conversation(user, id);
+    accepted(at, Some(event), UserWriteSet { push, ..entry_changed(id) })
+}
+
+/// Stores a conversation's summary. After a refusal the conversation must not become dormant, unless
+/// the entry is missing for good.
+pub(super) fn update_summary(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    update: &SummaryUpdate,
+) -> UserApplyResult {
+    let Some(entry) = user.conversations.get(&id) else {
+        return refused(Refusal::NoSuchConversation);
+    };
+    let is_outdated = entry.summary.is_some_and(|stored| stored.round > update.summary.round);
+    if is_outdated || update.joined < entry.joined {
+        return refused(Refusal::NotAllowed);
+    }
+    let is_behind = |(device, session): &(&DeviceId, &Device)| {
+        update.is_behind(**device, session.start_seq(id, Some(entry)))
+    };
+    let mut behind: BTreeSet<DeviceId> =
+        user.devices.iter().filter(is_behind).map(|(device, _)| *device).collect();
+    if planted::bug(planted::Bug::BacklogNotListed) {
+        behind.clear();
+    }
+    let event = (!behind.is_empty()).then_some(UserEvent::BacklogListed { conversation: id });
+    let confirming = update.cursors.iter().filter(|(_, (_, change))| *change > ChangeNumber(0));
+    user.list.confirms_changes.extend(confirming.map(|(device, _)| *device));
+    user.list.confirms_changes.retain(|device| user.devices.contains_key(device));
+    user.list.advance();
+    update_entry(user, id, |entry| {
+        entry.summary = Some(update.summary);
+        entry.joined = update.joined;
+        entry.behind = behind;
+    });
+    let mut writes = entry_changed(id);
+    push::merge_marks(user, id, &mut writes.push);
+    accepted(at, event, writes)
+}
+
+pub(super) fn discard_summary(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+) -> UserApplyResult {
+    let entry = user.conversations.get(&id);
+    if entry.is_none_or(|entry| entry.summary.is_none() && entry.joined == ChangeNumber(0)) {
+        return no_op(at);
+    }
+    user.list.advance();
+    update_entry(user, id, |entry| {
+        entry.summary = None;
+        entry.joined = ChangeNumber(0);
+        entry.behind.clear();
+    });
+    accepted(at, None, entry_changed(id))
+}
+
+/// Mutes or unmutes a conversation. Unmuting counts the messages up to `last_seq` as notified.
+pub(super) fn set_muted(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    muted: bool,
+    last_seq: Seq,
+) -> UserApplyResult {
+    match user.conversations.get(&id) {
+        None => return refused(Refusal::NoSuchConversation),
+        Some(entry) if entry.muted == muted => return no_op(at),
+        Some(_) => {}
+    }
+    user.list.advance_if_counting();
+    let event = flags_changed(id, update_entry(user, id, |entry| entry.muted = muted));
+    let mut writes = entry_changed(id);
+    for (push, registration) in user.pushes.iter_mut().filter(|_| !muted) {
+        let notified = registration.notified_seqs.entry(id).or_default();
+        *notified = last_seq.max(*notified);
+        writes.push.notified_seqs.insert((*push, id));
+    }
+    push::merge_marks(user, id, &mut writes.push);
+    accepted(at, Some(event), writes)
+}
+
+pub(super) fn set_flag(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    flag: ListFlag,
+    on: bool,
+) -> UserApplyResult {
+    let Some(entry) = user.conversations.get(&id) else {
+        return refused(Refusal::NoSuchConversation);
+    };
+    let (pinned, archived) = match flag {
+        ListFlag::Pinned => (on, entry.archived),
+        ListFlag::Archived => (entry.pinned, on),
+    };
+    if pinned == entry.pinned && archived == entry.archived {
+        return no_op(at);
+    }
+    user.list.advance_if_counting();
+    let entry = update_entry(user, id, |entry| {
+        entry.pinned = pinned;
+        entry.archived = archived;
+    });
+    accepted(at, Some(flags_changed(id, entry)), entry_changed(id))
+}
+
+pub(super) fn rewind(
+    user: &mut User,
+    at: Timestamp,
+    conversation: ConversationId,
+    last_seq: Seq,
+) -> UserApplyResult {
+    let lower = |seq: &mut Seq| {
+        let is_ahead = *seq > last_seq && !Device::is_deferred_start(*seq);
+        if is_ahead {
+            *seq = last_seq;
+        }
+        is_ahead
+    };
+    let mut writes = UserWriteSet::default();
+    for (id, device) in &mut user.devices {
+        if device.start_seqs.get_mut(&conversation).is_some_and(lower) {
+            writes.devices.insert(*id);
+        }
+    }
+    for (id, push) in &mut user.pushes {
+        if push.notified_seqs.get_mut(&conversation).is_some_and(lower) {
+            writes.push.notified_seqs.insert((*id, conversation));
+        }
+    }
+    if let Some(entry) = user.conversations.get_mut(&conversation)
+        && entry.highest_seq() > last_seq
+    {
+        entry.rewind(last_seq);
+        writes.list_entry = Some(conversation);
+    }
+    accepted(at, None, writes)
+}

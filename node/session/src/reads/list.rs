@@ -1,0 +1,258 @@
+//! Finds the conversations that a new connection must look at (decision 0096).
+//!
+//! Of a short list, these are all. Of a long one, they are the live entries, the dormant conversations
+//! in which the device is behind, and those whose statuses the client may have missed. In any other, the
+//! device has everything, and the connection learns of it from its first hint.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::ops::Range;
+use std::sync::Arc;
+
+use auth::tokens::Identity;
+use chat::{ConversationId, Device, ListIndex, ListVersion, Seq, Timestamp};
+use delivery::resume::{AppliedIndexes, RecentChanges};
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::read::conversation_lists::{SortKey, find_active, live_entries};
+use shard::read::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest};
+use store::StoreError;
+use store::tables::Direction;
+
+use super::batch::{self, READ_TIMEOUT};
+use crate::SessionContext;
+use crate::setup::RECENT_CONVERSATIONS_MAX;
+
+/// The most conversations that one request takes from each index of the list.
+const PAGE_ENTRIES: usize = 4096;
+/// The changes of the list that are read at a time in search of a resume token's position.
+const CHANGES_PER_STEP: usize = 64;
+
+pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
+    let recent = recent.clone();
+    server.register_with(move |read: ReadList, shard| ready(read.answer(&shard, &recent)));
+}
+
+/// What the user's shard says about the conversations of one device.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ConversationList {
+    pub(crate) conversations: BTreeMap<ConversationId, Candidate>,
+    pub(crate) signed_in_at: Timestamp,
+    /// Whether there is a resume token and the shard knows everything that has changed since.
+    pub(crate) is_tracked: bool,
+    /// Whether `conversations` has the whole list.
+    pub(crate) is_whole_list: bool,
+    /// Whether the device has confirmed a change in a conversation that is dormant.
+    pub(crate) confirms_changes: bool,
+    /// Where the device's backlog continues.
+    more: Option<BacklogCursor>,
+    /// Whether the read of the user's shard was linearizable.
+    #[serde(skip)]
+    pub(crate) is_fresh: bool,
+    /// The slots whose active conversations are unknown.
+    #[serde(skip)]
+    pub(crate) unavailable: Vec<Range<u16>>,
+}
+
+/// A conversation that the connection must look at.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    /// The result of [`Device::start_seq`].
+    pub(crate) start: Seq,
+    /// Whether its entry may have changed after the resume token.
+    pub(crate) may_be_new: bool,
+}
+
+/// How far the two indexes that make up a device's backlog have been read.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct BacklogCursor {
+    behind: Option<ConversationId>,
+    undelivered: Option<SortKey>,
+}
+
+/// Without `active`, it answers only for a short list.
+#[derive(Serialize, Deserialize)]
+struct ReadList {
+    identity: Identity,
+    since: Option<Arc<AppliedIndexes>>,
+    /// Conversations to include in any case.
+    required: BTreeSet<ConversationId>,
+    active: Option<Vec<ConversationId>>,
+    backlog: BacklogCursor,
+}
+
+impl ShardRequest for ReadList {
+    const NAME: &'static str = "session_conversation_list";
+    type Output = Option<ConversationList>;
+
+    fn target_slot(&self) -> u16 {
+        self.identity.user.slot()
+    }
+}
+
+impl ReadList {
+    fn answer(
+        &self,
+        shard: &LocalShard,
+        recent: &RecentChanges,
+    ) -> Result<Option<ConversationList>, QueryError> {
+        let user = &self.identity.user;
+        let Some(live) = live_entries(shard, user, self.active.as_deref())? else {
+            return Ok(None);
+        };
+        let device = shard.device(user, self.identity.device)?;
+        let since = self.since.as_deref();
+        let has_changed = |id| since.and_then(|since| recent.has_changed(shard.group(), since, id));
+        let mut list = ConversationList {
+            signed_in_at: device.as_ref().map(|device| device.created_at).unwrap_or_default(),
+            is_tracked: since.is_some_and(|since| recent.covers(shard.group(), since)),
+            is_whole_list: live.is_whole_list,
+            confirms_changes: live.head.confirms_changes.contains(&self.identity.device),
+            ..ConversationList::default()
+        };
+        let mut others = self.required.clone();
+        if !live.is_whole_list {
+            list.more = self.find_backlog(shard, device.as_ref(), &mut others)?;
+            self.find_recent(shard, &mut others)?;
+            list.is_tracked = list.is_tracked
+                && self.find_changed(shard, |id| has_changed(id) == Some(true), &mut others)?;
+        }
+        let mut entries: BTreeMap<_, _> =
+            live.entries.into_iter().map(|(id, it)| (id, Some(it))).collect();
+        for id in others {
+            if let Entry::Vacant(vacant) = entries.entry(id)
+                && let entry = shard.list_entry(user, id)?
+                && (entry.is_some() || self.required.contains(&id))
+            {
+                vacant.insert(entry);
+            }
+        }
+        for (id, entry) in entries {
+            let start = device.as_ref().map_or(Seq(0), |it| it.start_seq(id, entry.as_ref()));
+            let may_be_new = has_changed(id) != Some(false) || self.required.contains(&id);
+            list.conversations.insert(id, Candidate { start, may_be_new });
+        }
+        Ok(Some(list))
+    }
+
+    /// Adds a page of the dormant conversations in which the device may lack something. Returns the
+    /// cursor of the next page.
+    fn find_backlog(
+        &self,
+        shard: &LocalShard,
+        device: Option<&Device>,
+        found: &mut BTreeSet<ConversationId>,
+    ) -> Result<Option<BacklogCursor>, StoreError> {
+        let user = &self.identity.user;
+        let behind =
+            shard.device_backlog(user, self.identity.device, self.backlog.behind, PAGE_ENTRIES)?;
+        // No summary from before its sign-in knows of the device.
+        let is_only_device =
+            device.and_then(|it| it.list_start.as_ref()).is_some_and(|start| start.is_only_device);
+        let undelivered = match is_only_device {
+            true => shard.list_index(
+                user,
+                ListIndex::Undelivered,
+                self.backlog.undelivered,
+                PAGE_ENTRIES,
+            )?,
+            false => Vec::new(),
+        };
+        let next = BacklogCursor {
+            behind: behind.last().copied().or(self.backlog.behind),
+            undelivered: undelivered.last().copied().or(self.backlog.undelivered),
+        };
+        let has_more = behind.len().max(undelivered.len()) == PAGE_ENTRIES;
+        found.extend(behind.into_iter().chain(undelivered.into_iter().map(|(_, id)| id)));
+        Ok(has_more.then_some(next))
+    }
+
+    /// Adds the most recently active conversations, whose status every connection is sent.
+    fn find_recent(
+        &self,
+        shard: &LocalShard,
+        found: &mut BTreeSet<ConversationId>,
+    ) -> Result<(), StoreError> {
+        let mut keys = BTreeSet::new();
+        for index in [ListIndex::Unarchived, ListIndex::Archived] {
+            keys.extend(shard.list_index(
+                &self.identity.user,
+                index,
+                None,
+                RECENT_CONVERSATIONS_MAX,
+            )?);
+        }
+        found.extend(keys.into_iter().rev().take(RECENT_CONVERSATIONS_MAX).map(|(_, id)| id));
+        Ok(())
+    }
+
+    /// Adds the entries that have changed after the resume token, which are the list's latest changes.
+    /// Returns `false` if there are too many.
+    fn find_changed(
+        &self,
+        shard: &LocalShard,
+        has_changed: impl Fn(ConversationId) -> bool,
+        found: &mut BTreeSet<ConversationId>,
+    ) -> Result<bool, StoreError> {
+        let mut end = ListVersion(u64::MAX);
+        for _ in 0..PAGE_ENTRIES / CHANGES_PER_STEP {
+            let versions = ListVersion(0)..end;
+            let step = shard.list_changes(
+                &self.identity.user,
+                versions,
+                Direction::Descending,
+                CHANGES_PER_STEP,
+            )?;
+            let changed = step.iter().take_while(|(_, id)| has_changed(*id)).count();
+            found.extend(step[..changed].iter().map(|(_, id)| *id));
+            match step.last().filter(|_| changed == CHANGES_PER_STEP) {
+                Some((oldest, _)) => end = *oldest,
+                None => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Reads the conversations that a connection must look at, linearizably if possible. `since` has the
+/// indexes of a resume token, and `required` the conversations that it names.
+///
+/// # Errors
+/// If no replica of the user's shard can be read.
+pub(crate) async fn read_list(
+    context: &SessionContext,
+    identity: &Identity,
+    since: Option<Arc<AppliedIndexes>>,
+    required: BTreeSet<ConversationId>,
+) -> Result<ConversationList, Problem> {
+    let backlog = BacklogCursor::default();
+    let mut read = ReadList { identity: identity.clone(), since, required, active: None, backlog };
+    let mut recency = Recency::Linearizable;
+    if let Some(list) = call(context, &mut recency, &read).await? {
+        return Ok(ConversationList { is_fresh: recency == Recency::Linearizable, ..list });
+    }
+    let timeout = Some(READ_TIMEOUT);
+    let active =
+        find_active(&context.shards, &identity.user, Recency::Linearizable, timeout).await?;
+    read.active = Some(active.ids);
+    let no_answer = || Problem::from_code(ProblemCode::Internal);
+    let mut list = call(context, &mut recency, &read).await?.ok_or_else(no_answer)?;
+    while let Some(cursor) = list.more {
+        read.backlog = cursor;
+        let page = call(context, &mut Recency::Monotonic, &read).await?.ok_or_else(no_answer)?;
+        list.conversations.extend(page.conversations);
+        list.more = page.more;
+    }
+    let is_fresh = recency == Recency::Linearizable;
+    Ok(ConversationList { is_fresh, unavailable: active.unavailable, ..list })
+}
+
+async fn call(
+    context: &SessionContext,
+    recency: &mut Recency,
+    read: &ReadList,
+) -> Result<Option<ConversationList>, Problem> {
+    let answer = |shard: LocalShard| ready(read.answer(&shard, &context.recent_activity));
+    batch::call(context, recency, read, answer).await
+}

@@ -1,0 +1,211 @@
+//! Reads what a user's list shows of one conversation, in the conversation's shard.
+
+use std::sync::Arc;
+
+use chat::{
+    ConversationId, ConversationKind, ConversationView, CustomData, EncryptedPayload, Handshake,
+    Message, MessagePatch, MlsContent, Seq, Timestamp, UserId,
+};
+use proto::DeliveryStatus;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use store::StoreError;
+
+use super::token::Stamp;
+use super::window::ListEntry;
+use crate::read::history::batch::KeyRead;
+use crate::read::history::scan::message_bytes;
+use crate::read::history::{self, DeliveryStatuses, Direction, MessageRange, UnreadMessages};
+use crate::state::ShardReader;
+
+/// Reads the [`ConversationState`] of a live entry. Returns `None` if the user is not a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadState {
+    pub(super) user: UserId,
+}
+
+/// What sorting, filtering and counting need of a conversation.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ConversationState {
+    pub(super) last_at: Timestamp,
+    pub(super) messages: UnreadMessages,
+    /// A hash that changes whenever the conversation's summary does.
+    digest: u64,
+}
+
+impl ConversationState {
+    pub(super) fn stamp(&self, entry: &ListEntry) -> Stamp {
+        let flags = [entry.muted, entry.pinned, entry.archived].map(u8::from);
+        let hash = Sha256::new().chain_update(entry.id.as_bytes()).chain_update(flags);
+        let hash = hash.chain_update(entry.version.0.to_be_bytes());
+        let hash = hash.chain_update(self.digest.to_be_bytes()).finalize();
+        std::array::from_fn(|index| hash[index])
+    }
+}
+
+impl KeyRead for ReadState {
+    const NAME: &'static str = "list_states";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 16;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = ConversationId;
+    type Value = Option<ConversationState>;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Self::Value, StoreError> {
+        let view = replica.view(*id, &[&self.user])?;
+        let Some(view) = view.filter(|it| it.members.contains_key(&self.user)) else {
+            return Ok(None);
+        };
+        let head = &view.head;
+        let own = view.user_progress(&self.user);
+        let receipts = view.receipts.delivered.0.iter().chain(&view.receipts.read.0);
+        let positions = [head.last_seq, head.expired, own.delivered, own.read].map(|seq| seq.0);
+        let mut hash = Sha256::new();
+        for number in receipts
+            .flat_map(|(seq, members)| [seq.0, *members])
+            .chain(positions)
+            .chain([head.last_change.0, head.invitation_epoch().0])
+        {
+            hash.update(number.to_be_bytes());
+        }
+        hash.update(read_custom(replica, *id, &view)?.as_ref().map_or("", CustomData::as_str));
+        let hash = hash.finalize();
+        Ok(Some(ConversationState {
+            last_at: head.last_at,
+            messages: history::unread_messages(replica, *id, &view, &self.user)?,
+            digest: u64::from_be_bytes(std::array::from_fn(|index| hash[index])),
+        }))
+    }
+}
+
+fn read_custom(
+    replica: &ShardReader,
+    id: ConversationId,
+    view: &ConversationView,
+) -> Result<Option<CustomData>, StoreError> {
+    match view.head.kind {
+        ConversationKind::Group { .. } => replica.group_custom(id),
+        ConversationKind::Direct { .. } => Ok(None),
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadSummary {
+    pub(super) user: UserId,
+}
+
+impl KeyRead for ReadSummary {
+    const NAME: &'static str = "list_summaries";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 1;
+    const KEYS_PER_QUERY: usize = history::LIMIT_MAX as usize;
+    type Key = ConversationId;
+    type Value = Option<ConversationSummary>;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(
+        &self,
+        replica: &ShardReader,
+        id: &ConversationId,
+    ) -> Result<Option<ConversationSummary>, StoreError> {
+        ConversationSummary::read(replica, *id, &self.user)
+    }
+}
+
+/// What a user's list shows of one conversation.
+#[derive(Serialize, Deserialize)]
+pub struct ConversationSummary {
+    /// The conversation that is summarised.
+    pub id: ConversationId,
+    /// The conversation's view for the user.
+    pub view: ConversationView,
+    /// The application's data of a group.
+    pub custom: Option<CustomData>,
+    /// The messages that the user has not read.
+    pub messages: UnreadMessages,
+    /// Its newest message that the user may see.
+    pub last_message: Option<LastMessage>,
+}
+
+/// The newest message that the user may see. A handshake has no key material, because a page of
+/// handshakes would be very large.
+#[derive(Serialize, Deserialize)]
+pub struct LastMessage {
+    /// The message as it was sent.
+    pub message: Message,
+    /// The message's edits, deletion and reactions, if it has any.
+    pub patch: Option<MessagePatch>,
+    /// Whether the recipients have received and read it.
+    pub status: DeliveryStatus,
+}
+
+impl ConversationSummary {
+    /// Returns about how many bytes its content takes in a response.
+    pub(super) fn response_bytes(&self) -> usize {
+        let last = self.last_message.as_ref();
+        last.map_or(0, |last| message_bytes(&last.message, last.patch.as_ref()))
+            + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
+    }
+
+    /// Returns `None` if `user` is no longer a member.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub(crate) fn read(
+        replica: &ShardReader,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
+        let Some(visible_from) = view.visible_from(user) else { return Ok(None) };
+        let after = Seq(visible_from.0 - 1);
+        let before = Some(view.head.last_seq.next());
+        let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
+        let last = replica.messages(id, span)?.pop();
+        let messages = history::unread_messages(replica, id, &view, user)?;
+        let custom = read_custom(replica, id, &view)?;
+        let last_message = last.map(|last| LastMessage::read(replica, &view, last)).transpose()?;
+        Ok(Some(Self { id, view, custom, messages, last_message }))
+    }
+}
+
+impl LastMessage {
+    fn read(
+        replica: &ShardReader,
+        view: &ConversationView,
+        mut message: Message,
+    ) -> Result<Self, StoreError> {
+        message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
+        let messages = std::slice::from_ref(&message);
+        let mut patches = history::patches(replica, message.conversation, &view.head, messages)?;
+        // Only a group's counts need the sender's progress.
+        let statuses = match view.head.kind {
+            ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
+            ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,
+        };
+        let patch = patches.remove(&message.seq);
+        let status = statuses.status_of(&message);
+        Ok(Self { message, patch, status })
+    }
+}
+
+fn strip_key_material(payload: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
+    match &payload.content {
+        MlsContent::Message(_) => payload,
+        MlsContent::Handshake(handshake) => {
+            let stripped = Handshake { change: handshake.change, ..Handshake::default() };
+            Arc::new(EncryptedPayload {
+                epoch: payload.epoch,
+                content: MlsContent::Handshake(stripped),
+                silent: payload.silent,
+            })
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! Reads the part of a user's list that one request needs: the [live](super::live) entries, and a
+//! selection of the others from the list's indexes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use chat::{
+    ConversationId, ConversationListEntry, ListHead, ListIndex, ListTarget, ListVersion, Seq,
+    Timestamp, Unread, UserId,
+};
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+use store::tables::Direction;
+
+use super::live::{LiveEntries, find_active, live_entries, query_within};
+use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
+#[cfg(feature = "testing")]
+use crate::routing::rpc::SimulatedField;
+
+/// The most entries that one page passes over because of its filter. The page then ends early.
+const FILTERED_MAX: usize = 1024;
+/// The most entries that one search for pending notifications finds, newest first. Older ones follow
+/// once these are notified or read.
+const UNNOTIFIED_MAX: usize = 1024;
+/// The most removals that are reported to a token from before the list had versions.
+const FORMER_MAX: usize = 10_000;
+
+/// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
+/// neither skip nor repeat entries.
+pub type SortKey = (Timestamp, ConversationId);
+
+/// Which entries a page has. `None` admits both values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListFilter {
+    /// Whether the user has pinned it.
+    pub pinned: Option<bool>,
+    /// Whether the user has archived it.
+    pub archived: Option<bool>,
+    /// Whether it has unread messages.
+    pub unread: Option<bool>,
+}
+
+impl ListFilter {
+    pub(super) fn admits_flags(self, entry: &ListEntry) -> bool {
+        self.pinned != Some(!entry.pinned) && self.archived != Some(!entry.archived)
+    }
+
+    pub(super) fn admits_unread(self, unread: Unread) -> bool {
+        self.unread != Some(unread.count == 0)
+    }
+
+    /// Returns the smallest indexes that together have all admitted entries.
+    fn indexes(self) -> &'static [ListIndex] {
+        match self {
+            Self { pinned: Some(true), .. } => &[ListIndex::Pinned],
+            Self { unread: Some(true), .. } => &[ListIndex::Unread],
+            Self { archived: Some(true), .. } => &[ListIndex::Archived],
+            Self { archived: Some(false), .. } => &[ListIndex::Unarchived],
+            Self { archived: None, .. } => &[ListIndex::Unarchived, ListIndex::Archived],
+        }
+    }
+}
+
+/// What a user's own shard knows of one of their conversations.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListEntry {
+    /// The listed conversation.
+    pub id: ConversationId,
+    /// The other user, or the group.
+    pub to: ListTarget,
+    /// Its last activity, as far as it is known.
+    pub(super) at: Timestamp,
+    /// Whether the user has muted it.
+    pub muted: bool,
+    /// Whether the user has pinned it.
+    pub pinned: bool,
+    /// Whether the user has archived it.
+    pub archived: bool,
+    pub(super) version: ListVersion,
+    /// The count of its summary.
+    pub(super) unread: Unread,
+    /// See [`ConversationListEntry::notified`].
+    pub notified: Seq,
+    #[cfg(feature = "testing")]
+    #[serde(skip_deserializing, skip_serializing_if = "SimulatedField::is_absent")]
+    pub(super) simulated: SimulatedField,
+}
+
+impl ListEntry {
+    /// Takes what requests need from a stored entry.
+    pub fn new(id: ConversationId, entry: ConversationListEntry) -> Self {
+        Self {
+            id,
+            at: entry.last_activity(),
+            muted: entry.muted,
+            pinned: entry.pinned,
+            archived: entry.archived,
+            version: entry.version,
+            unread: entry.summary.map(|summary| summary.unread).unwrap_or_default(),
+            notified: entry.notified,
+            to: entry.to,
+            #[cfg(feature = "testing")]
+            simulated: Default::default(),
+        }
+    }
+
+    pub(super) fn sort_key(&self) -> SortKey {
+        (self.at, self.id)
+    }
+}
+
+/// The entries to read besides the live ones.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Selection {
+    Nothing,
+    /// The first `limit` that are not live, most recently active first.
+    Page {
+        filter: ListFilter,
+        after: Option<SortKey>,
+        limit: usize,
+    },
+    /// The first `limit` that changed after this version, live or not, oldest change first.
+    Changes {
+        after: ListVersion,
+        limit: usize,
+    },
+    /// Those that are not live and may need a push notification.
+    Unnotified,
+}
+
+/// What a user's shard contributes to a request.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListWindow {
+    pub(super) head: ListHead,
+    /// Whether any device is signed in.
+    pub(super) has_session: bool,
+    /// Whether the list is short, so that `live` has all entries.
+    pub(super) is_whole_list: bool,
+    /// In ascending order of conversation.
+    pub(super) live: Vec<ListEntry>,
+    pub(super) selected: Vec<ListEntry>,
+    /// The removals among the selected changes, each with its version.
+    pub(super) removed: Vec<(ListVersion, ConversationId)>,
+    /// Set if a page's selection is complete only down to this key.
+    pub(super) page_end: Option<SortKey>,
+    /// Set if the selected changes are complete only up to this version.
+    pub(super) changes_end: Option<ListVersion>,
+    /// The slots whose active conversations are unknown.
+    #[serde(skip)]
+    pub(super) unavailable: Vec<Range<u16>>,
+}
+
+impl ListWindow {
+    /// Reads the window of `user`. `timeout` is that of [`find_active`].
+    ///
+    /// # Errors
+    /// `unavailable` if the user's shard cannot be read.
+    pub(super) async fn read(
+        shards: &Shards,
+        user: &UserId,
+        selection: Selection,
+        recency: Recency,
+        timeout: Option<Duration>,
+    ) -> Result<Self, Problem> {
+        let query = |active| ReadWindow { user: user.clone(), active, selection };
+        if let Some(window) = query_within(shards, query(None), recency, timeout).await? {
+            return Ok(window);
+        }
+        let active = find_active(shards, user, recency, timeout).await?;
+        let window = query_within(shards, query(Some(active.ids)), recency, timeout).await?;
+        let window = window.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
+        Ok(Self { unavailable: active.unavailable, ..window })
+    }
+
+    pub(super) fn is_unavailable(&self, id: ConversationId) -> bool {
+        self.unavailable.iter().any(|slots| slots.contains(&id.slot()))
+    }
+
+    /// Returns how to read the conversations at `recency`. For a long list, every shard has just been
+    /// read like that, and needs no second read barrier.
+    pub(super) fn remaining(&self, recency: Recency) -> Recency {
+        if self.is_whole_list { recency } else { Recency::Monotonic }
+    }
+
+    fn is_live(&self, id: ConversationId) -> bool {
+        self.live.binary_search_by_key(&id, |entry| entry.id).is_ok()
+    }
+}
+
+/// Reads a [`ListWindow`]. Without `active`, it answers only for a short list.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadWindow {
+    user: UserId,
+    active: Option<Vec<ConversationId>>,
+    selection: Selection,
+}
+
+impl Query for ReadWindow {
+    const NAME: &'static str = "list_window";
+    type Output = Option<ListWindow>;
+
+    fn slot(&self) -> u16 {
+        self.user.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let Some(LiveEntries { head, entries, is_whole_list }) =
+            live_entries(shard, &self.user, self.active.as_deref())?
+        else {
+            return Ok(None);
+        };
+        let mut window = ListWindow {
+            head,
+            has_session: shard.has_devices(&self.user)?,
+            is_whole_list,
+            live: entries.into_iter().map(|(id, entry)| ListEntry::new(id, entry)).collect(),
+            selected: Vec::new(),
+            removed: Vec::new(),
+            page_end: None,
+            changes_end: None,
+            unavailable: Vec::new(),
+        };
+        match self.selection {
+            Selection::Changes { after, limit } => {
+                self.select_changes(shard, after, limit, &mut window)?
+            }
+            _ if is_whole_list => {}
+            Selection::Nothing => {}
+            Selection::Page { filter, after, limit } => {
+                self.select_page(shard, filter, after, limit, &mut window)?;
+            }
+            Selection::Unnotified => {
+                let keys =
+                    shard.list_index(&self.user, ListIndex::Unnotified, None, UNNOTIFIED_MAX)?;
+                for (_, id) in keys {
+                    window.selected.extend(self.dormant_entry(shard, id, &window)?);
+                }
+            }
+        }
+        Ok(Some(window))
+    }
+}
+
+impl ReadWindow {
+    fn dormant_entry(
+        &self,
+        shard: &LocalShard,
+        id: ConversationId,
+        window: &ListWindow,
+    ) -> Result<Option<ListEntry>, StoreError> {
+        match window.is_live(id) {
+            true => Ok(None),
+            false => Ok(shard.list_entry(&self.user, id)?.map(|entry| ListEntry::new(id, entry))),
+        }
+    }
+
+    fn select_page(
+        &self,
+        shard: &LocalShard,
+        filter: ListFilter,
+        mut after: Option<SortKey>,
+        limit: usize,
+        window: &mut ListWindow,
+    ) -> Result<(), StoreError> {
+        let step = limit + 1;
+        let mut filtered = 0;
+        loop {
+            let mut keys = BTreeSet::new();
+            for index in filter.indexes() {
+                keys.extend(
+                    shard.list_index(&self.user, *index, after, step)?.into_iter().map(Reverse),
+                );
+            }
+            let is_last_step = keys.len() < step;
+            for Reverse((at, id)) in keys.into_iter().take(step) {
+                if window.selected.len() == limit || filtered == FILTERED_MAX {
+                    window.page_end = after;
+                    return Ok(());
+                }
+                after = Some((at, id));
+                match self.dormant_entry(shard, id, window)? {
+                    Some(entry)
+                        if filter.admits_flags(&entry) && filter.admits_unread(entry.unread) =>
+                    {
+                        window.selected.push(ListEntry { at, ..entry });
+                    }
+                    Some(_) => filtered += 1,
+                    None => {}
+                }
+            }
+            if is_last_step {
+                return Ok(());
+            }
+        }
+    }
+
+    fn select_changes(
+        &self,
+        shard: &LocalShard,
+        after: ListVersion,
+        limit: usize,
+        window: &mut ListWindow,
+    ) -> Result<(), StoreError> {
+        let versions =
+            ListVersion(after.0.saturating_add(1))..ListVersion(window.head.version.0 + 1);
+        let mut changes =
+            shard.list_changes(&self.user, versions, Direction::Ascending, limit + 1)?;
+        if changes.len() > limit {
+            changes.truncate(limit);
+            window.changes_end = changes.last().map(|(version, _)| *version);
+        }
+        // A removal at version 0 has left no change.
+        if after == ListVersion(0) {
+            let former = shard.former_list_entries(&self.user, FORMER_MAX)?;
+            changes.splice(..0, former.into_iter().map(|id| (after, id)));
+        }
+        for (version, id) in changes {
+            match shard.list_entry(&self.user, id)? {
+                None => window.removed.push((version, id)),
+                Some(entry) if entry.version == version && version > after => {
+                    window.selected.push(ListEntry::new(id, entry));
+                }
+                // It has been added again, and has a later change.
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+}

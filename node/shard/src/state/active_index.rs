@@ -1,0 +1,137 @@
+//! Finds a user's active conversations in one shard (decision 0096).
+//!
+//! The tables mark a conversation as active with one row, whatever its size. This index of those
+//! conversations by member is derived from the rows and lives in memory, so that a message writes no
+//! row for each member. It may name too much, such as a member who has left, but never too little.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range};
+
+use chat::{ConversationId, UserHash, UserId};
+use parking_lot::Mutex;
+use store::StoreError;
+use tokio::time::Instant;
+
+use super::ShardReader;
+
+/// What a batch has changed about the active conversations.
+#[derive(Debug)]
+pub enum ActivityChange {
+    /// The conversation is active, and has at least these members.
+    Active(ConversationId, Vec<UserHash>),
+    /// The conversation has become dormant.
+    Dormant(ConversationId),
+}
+
+/// The active conversations of one replica.
+#[derive(Default)]
+pub struct ActiveIndex {
+    state: Mutex<IndexState>,
+    /// Whether the conversations that were active at the replica's start have been added.
+    is_loaded: Mutex<bool>,
+}
+
+#[derive(Default)]
+struct IndexState {
+    conversations: BTreeMap<ConversationId, ActiveConversation>,
+    by_member: BTreeSet<(UserHash, ConversationId)>,
+}
+
+struct ActiveConversation {
+    members: Vec<UserHash>,
+    idle_since: Instant,
+}
+
+/// What decides when an active conversation becomes dormant.
+pub struct IdleConversation {
+    /// The active conversation.
+    pub id: ConversationId,
+    /// The number of its members.
+    pub members: usize,
+    /// When it became active, or was last [known to be in use](ActiveIndex::postpone).
+    pub idle_since: Instant,
+}
+
+impl IndexState {
+    fn insert(&mut self, id: ConversationId, mut members: Vec<UserHash>) {
+        members.retain(|member| self.by_member.insert((*member, id)));
+        let new = || ActiveConversation { members: Vec::new(), idle_since: Instant::now() };
+        self.conversations.entry(id).or_insert_with(new).members.extend(members);
+    }
+
+    fn of_member(&self, member: UserHash) -> impl Iterator<Item = ConversationId> {
+        let from_member = self.by_member.range((member, ConversationId::MIN)..);
+        from_member.take_while(move |(other, _)| *other == member).map(|(_, id)| *id)
+    }
+}
+
+impl ActiveIndex {
+    /// Records the changes of a batch. Must be called after its rows are written.
+    pub(crate) fn apply(&self, changes: &[ActivityChange]) {
+        let mut state = self.state.lock();
+        for change in changes {
+            match change {
+                ActivityChange::Active(id, members) => state.insert(*id, members.clone()),
+                ActivityChange::Dormant(id) => {
+                    for member in
+                        state.conversations.remove(id).into_iter().flat_map(|it| it.members)
+                    {
+                        state.by_member.remove(&(member, *id));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Adds the active conversations in the tables, unless that has been done. Batches go on meanwhile.
+    pub(crate) fn load(&self, reader: &ShardReader, slots: Range<u16>) -> Result<(), StoreError> {
+        let mut is_loaded = self.is_loaded.lock();
+        if *is_loaded || planted::bug(planted::Bug::ActiveIndexNotLoaded) {
+            return Ok(());
+        }
+        for slot in reader.occupied_slots(slots) {
+            for id in reader.active_conversations(slot)? {
+                let members = reader.members(id)?.keys().map(UserHash::new).collect();
+                let mut state = self.state.lock();
+                // Under the lock, so that a batch that deletes the row finds the conversation here.
+                if reader.activity(id)?.is_some() {
+                    state.insert(id, members);
+                }
+            }
+        }
+        *is_loaded = true;
+        Ok(())
+    }
+
+    /// Returns the active conversations of `user`, in ascending order.
+    pub fn of_member(&self, user: &UserId) -> Vec<ConversationId> {
+        self.state.lock().of_member(UserHash::new(user)).collect()
+    }
+
+    /// Returns the first `limit` active conversations after `after`.
+    pub fn page(&self, after: Option<ConversationId>, limit: usize) -> Vec<IdleConversation> {
+        let state = self.state.lock();
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let page = state.conversations.range((start, Bound::Unbounded)).take(limit);
+        page.map(|(id, it)| IdleConversation {
+            id: *id,
+            members: it.members.len(),
+            idle_since: it.idle_since,
+        })
+        .collect()
+    }
+
+    /// Returns whether a member of `id` has more than `limit` active conversations.
+    pub fn has_member_with_more_than(&self, id: ConversationId, limit: usize) -> bool {
+        let state = self.state.lock();
+        let mut members = state.conversations.get(&id).into_iter().flat_map(|it| &it.members);
+        members.any(|member| state.of_member(*member).nth(limit).is_some())
+    }
+
+    /// Records that `id` was in use at `at`.
+    pub fn postpone(&self, id: ConversationId, at: Instant) {
+        if let Some(conversation) = self.state.lock().conversations.get_mut(&id) {
+            conversation.idle_since = at.max(conversation.idle_since);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Reads of users' conversation lists, and of what conversations keep for them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use chat::{
+    ConversationId, ConversationListEntry, DeviceId, ListHead, ListIndex, ListVersion, Timestamp,
+    UnreadBlock, UserId,
+};
+use proto::row::{self, Activity};
+use proto::{DecodeError, keys};
+use store::StoreError;
+use store::tables::{Direction, KeyRange};
+
+use super::ShardReader;
+use crate::state::load::{self, corrupt_row};
+
+impl ShardReader {
+    /// Returns the version and the totals of a user's list.
+    pub fn list_head(&self, user: &UserId) -> Result<ListHead, StoreError> {
+        Ok(self.read_row(&keys::list_head(user), row::decode_list_head)?.unwrap_or_default())
+    }
+
+    /// Returns one entry of a user's list.
+    pub fn list_entry(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+    ) -> Result<Option<ConversationListEntry>, StoreError> {
+        self.read_row(&keys::list_entry(user, id), row::decode_list_entry)
+    }
+
+    /// Returns the first `limit` entries of a user's list after `after`, ascending by conversation.
+    pub fn list_entries(
+        &self,
+        user: &UserId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
+        let range =
+            skip_to(keys::list_entry_range(user), after.map(|id| keys::list_entry(user, id)));
+        self.decode_scan(range, Direction::Ascending, limit, |key, value| {
+            Ok((keys::decode_list_entry(key)?.1, row::decode_list_entry(value)?))
+        })
+    }
+
+    /// Returns the last `limit` keys before `before` of one index of a user's list, newest first.
+    pub fn list_index(
+        &self,
+        user: &UserId,
+        index: ListIndex,
+        before: Option<(Timestamp, ConversationId)>,
+        limit: usize,
+    ) -> Result<Vec<(Timestamp, ConversationId)>, StoreError> {
+        let all = keys::list_index_range(user, index);
+        let end = before.map_or(all.end, |(at, id)| keys::list_index(user, index, at, id));
+        self.decode_scan(all.start..end, Direction::Descending, limit, |key, _| {
+            keys::decode_list_index(key).map(|(_, _, at, id)| (at, id))
+        })
+    }
+
+    /// Returns up to `limit` of the entries, present or removed, that last changed at `versions`.
+    pub fn list_changes(
+        &self,
+        user: &UserId,
+        versions: Range<ListVersion>,
+        direction: Direction,
+        limit: usize,
+    ) -> Result<Vec<(ListVersion, ConversationId)>, StoreError> {
+        let key = |version| keys::list_change(user, version, ConversationId::MIN);
+        self.decode_scan(key(versions.start)..key(versions.end), direction, limit, |key, _| {
+            keys::decode_list_change(key).map(|(_, version, id)| (version, id))
+        })
+    }
+
+    /// Returns the first `limit` conversations after `after` whose summary finds `device` behind.
+    pub fn device_backlog(
+        &self,
+        user: &UserId,
+        device: DeviceId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let after = after.map(|id| keys::device_backlog(user, device, id));
+        let range = skip_to(keys::device_backlog_range(user, device), after);
+        self.decode_scan(range, Direction::Ascending, limit, |key, _| {
+            keys::decode_device_backlog(key).map(|(_, _, id)| id)
+        })
+    }
+
+    /// Returns the first `limit` conversations that have ever left a user's list.
+    pub(crate) fn former_list_entries(
+        &self,
+        user: &UserId,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let range = keys::former_list_entry_range(user);
+        self.decode_scan(range, Direction::Ascending, limit, |key, _| {
+            keys::decode_former_list_entry(key).map(|(_, id)| id)
+        })
+    }
+
+    /// Returns the state of a conversation that is not dormant.
+    pub fn activity(&self, id: ConversationId) -> Result<Option<Activity>, StoreError> {
+        self.read_row(&keys::activity(id), row::decode_activity)
+    }
+
+    /// Returns the conversations of a slot that are not dormant.
+    pub(crate) fn active_conversations(
+        &self,
+        slot: u16,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::activity_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_activity(key).map_err(corrupt_row)).collect()
+    }
+
+    /// Returns whether `group` has yet to deliver any item of its outbox.
+    pub fn has_outbox_items(&self, group: raft::GroupId) -> Result<bool, StoreError> {
+        let applied = self.read_row(&keys::applied(group), row::decode_applied)?;
+        Ok(applied.is_some_and(|it| it.outbox_done + 1 < it.outbox_next))
+    }
+
+    /// Returns the blocks of a conversation's unread index with these `numbers`, newest first.
+    pub(crate) fn unread_blocks(
+        &self,
+        id: ConversationId,
+        numbers: Range<u64>,
+    ) -> Result<Vec<(u64, UnreadBlock)>, StoreError> {
+        let range = keys::unread_block(id, numbers.start)..keys::unread_block(id, numbers.end);
+        self.decode_scan(range, Direction::Descending, numbers.count(), |key, value| {
+            Ok((keys::decode_unread_block(key)?.1, row::decode_unread_block(value)?))
+        })
+    }
+
+    fn decode_scan<T>(
+        &self,
+        range: Range<Bytes>,
+        direction: Direction,
+        limit: usize,
+        decode: impl Fn(&[u8], &[u8]) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, StoreError> {
+        let rows = self.tables.scan(KeyRange::new(range.start, range.end), direction, limit)?;
+        rows.iter().map(|(key, value)| decode(key, value).map_err(corrupt_row)).collect()
+    }
+}
+
+/// Returns the part of `range` after the key `after`.
+fn skip_to(range: Range<Bytes>, after: Option<Bytes>) -> Range<Bytes> {
+    after.map_or(range.start, |key| keys::prefix_end(&key))..range.end
+}

@@ -1,0 +1,298 @@
+//! Accounts with more conversations than a node reads whole (decision 0096): pages, filters, changes,
+//! and delivery from conversations that have become dormant.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tests::{
+    ChatConnection, Cluster, ExternalClient, RestClient, advance, cluster_test, holds_after,
+    payload_items, str_field,
+};
+
+/// More than a short list has.
+const CUSTOMERS: usize = 60;
+/// Longer than the idle time of a conversation with two members.
+const UNTIL_DORMANT: Duration = Duration::from_secs(70);
+/// The length of a token without the stamp of a live entry.
+const EMPTY_TOKEN_CHARS: usize = 24;
+
+/// A support account whose customers `c0`, `c1`, … have each written once, in that order.
+struct Support {
+    cluster: Cluster,
+    backend: RestClient,
+    agent: ExternalClient,
+    api: RestClient,
+    /// By customer.
+    conversations: Vec<String>,
+}
+
+impl Support {
+    async fn start(nodes: u64) -> Self {
+        let cluster = Cluster::builder().nodes(nodes).start().await;
+        let backend = cluster.create_api_key("backend", &[]).await;
+        let agent = cluster.create_user(1, "agent").await;
+        let api = agent.rest();
+        let mut support = Self { cluster, backend, agent, api, conversations: Vec::new() };
+        for customer in 0..CUSTOMERS {
+            support.backend.provision(&format!("c{customer}")).await;
+            let conversation = support.write(customer, "hello").await;
+            support.conversations.push(conversation);
+            advance(Duration::from_millis(2)).await;
+        }
+        support
+    }
+
+    /// Sends `text` from a customer to the agent, and returns the conversation.
+    async fn write(&self, customer: usize, text: &str) -> String {
+        let message = json!({ "receiverId": "agent", "messageId": text, "messageText": text });
+        let customer = self.backend.as_user(&format!("c{customer}"));
+        str_field(&customer.ok("POST /v1/messages", message).await, "conversationId").to_owned()
+    }
+
+    async fn set_flag(&self, customer: usize, flag: &str) {
+        let request = format!("PUT /v1/conversations/{}/{flag}", self.conversations[customer]);
+        self.api.ok(&request, json!({})).await;
+    }
+
+    /// Returns the customers on all pages of the list with this `filter`.
+    async fn listed(&self, filter: &str) -> Vec<usize> {
+        let mut customers = Vec::new();
+        let mut after = String::new();
+        loop {
+            let page =
+                self.api.get(&format!("/v1/conversations?limit=7&after={after}{filter}")).await;
+            customers.extend(customers_of(&page));
+            match page["next_after"].as_str() {
+                Some(next) => next.clone_into(&mut after),
+                None => return customers,
+            }
+        }
+    }
+
+    /// Advances `token` through all pages of changes. Returns the changed customers and the removed
+    /// conversations.
+    async fn changes(&self, token: &mut String) -> (BTreeSet<usize>, Vec<Value>) {
+        let (mut changed, mut removed) = (BTreeSet::new(), Vec::new());
+        for node in self.cluster.node_ids().cycle() {
+            let api = self.api.via(self.cluster.plain_address(node));
+            let page = api.get(&format!("/v1/conversations?limit=2&since={token}")).await;
+            changed.extend(customers_of(&page));
+            removed.extend(page["removed"].as_array().cloned().expect("a list"));
+            str_field(&page, "token").clone_into(token);
+            if page["next_after"].is_null() {
+                break;
+            }
+        }
+        (changed, removed)
+    }
+
+    /// Waits until every conversation is dormant, and so no token has to describe one.
+    async fn wait_until_dormant(&self) {
+        holds_after(UNTIL_DORMANT, "all are dormant", async || {
+            self.list_token().await.len() <= EMPTY_TOKEN_CHARS
+        })
+        .await;
+    }
+
+    async fn list_token(&self) -> String {
+        str_field(&self.api.get("/v1/conversations?limit=1").await, "token").to_owned()
+    }
+}
+
+fn customers_of(page: &Value) -> Vec<usize> {
+    let customer = |entry: &Value| entry["userId"].as_str()?.strip_prefix('c')?.parse().ok();
+    page["conversations"].as_array().expect("a list").iter().filter_map(customer).collect()
+}
+
+/// Connects, and returns the frames up to the end of the backlog.
+async fn connect(client: &ExternalClient, heads: bool) -> (ChatConnection, Vec<Value>) {
+    let mut chat = client.open_chat_unauthenticated("?encoding=text").await;
+    chat.send_raw(&json!({ "token": client.token, "resume": "", "heads": heads }).to_string())
+        .await;
+    chat.expect_welcome().await;
+    let (_, frames) = chat.next_resume_token().await;
+    (chat, frames)
+}
+
+fn messages_in(frames: &[Value]) -> Vec<Value> {
+    frames.iter().flat_map(payload_items).filter(|item| item["messageText"].is_string()).collect()
+}
+
+#[cluster_test]
+async fn pages_filters_and_total_agree_whether_conversations_are_active_or_dormant() {
+    let support = Support::start(1).await;
+    let mut order: Vec<usize> = (0..CUSTOMERS).rev().collect();
+    for (customer, flag) in [(3, "pin"), (50, "pin"), (50, "archive"), (7, "archive"), (9, "mute")]
+    {
+        support.set_flag(customer, flag).await;
+    }
+    let (mut chat, backlog) = connect(&support.agent, false).await;
+    for message in messages_in(&backlog).iter().filter(|it| it["senderId"] == "c20") {
+        chat.confirm(message, "read").await;
+    }
+    advance(Duration::from_secs(1)).await;
+    let mut unread_messages = CUSTOMERS - 2;
+    // All active, all dormant, one active with an outdated summary, and dormant again.
+    for (waits, writer) in [(false, None), (true, None), (false, Some(4)), (true, None)] {
+        if waits {
+            support.wait_until_dormant().await;
+        }
+        if let Some(customer) = writer {
+            support.write(customer, "again").await;
+            order.sort_by_key(|other| *other != customer);
+            unread_messages += 1;
+        }
+        let without = |left_out: &[usize]| {
+            Vec::from_iter(order.iter().copied().filter(|it| !left_out.contains(it)))
+        };
+        assert_eq!(support.listed("").await, order);
+        assert_eq!(support.listed("&pinned=true").await, [50, 3]);
+        assert_eq!(support.listed("&pinned=true&archived=false").await, [3]);
+        assert_eq!(support.listed("&archived=true").await, [50, 7]);
+        assert_eq!(support.listed("&archived=false").await, without(&[50, 7]));
+        assert_eq!(support.listed("&unread=true").await, without(&[20]));
+        assert_eq!(support.listed("&unread=false").await, [20]);
+        let total = json!({ "messages": unread_messages, "conversations": CUSTOMERS - 2 });
+        assert_eq!(support.api.get("/v1/unread").await, total);
+    }
+}
+
+#[cluster_test]
+async fn token_reports_every_kind_of_change_on_any_node() {
+    let support = Support::start(3).await;
+    let group = json!({ "groupId": "team", "members": ["agent"] });
+    let owner = support.backend.as_user("c0");
+    let team = owner.ok("POST /v1/groups", group).await["conversationId"].take();
+    support.wait_until_dormant().await;
+    let mut token = support.list_token().await;
+    assert_eq!(support.changes(&mut token).await, Default::default());
+
+    for customer in [1, 2, 3] {
+        support.write(customer, "active").await;
+    }
+    support.set_flag(4, "pin").await;
+    assert_eq!(support.changes(&mut token).await, ([1, 2, 3, 4].into(), vec![]));
+    assert_eq!(support.changes(&mut token).await, Default::default(), "nothing is repeated");
+
+    // These are dormant again before anybody asks.
+    let mut after_absence = support.list_token().await;
+    for customer in [5, 6, 7] {
+        support.write(customer, "missed").await;
+    }
+    owner.ok("DELETE /v1/groups/team", json!({})).await;
+    support.wait_until_dormant().await;
+    let (changed, removed) = support.changes(&mut after_absence).await;
+    assert!(changed.is_superset(&[5, 6, 7].into()) && changed.len() <= 6, "{changed:?}");
+    assert_eq!(removed, [team]);
+
+    let since = |token: &str| format!("GET /v1/conversations?since={token}");
+    assert_eq!(owner.refusal_code(&since(&token), json!({})).await, "cursor_expired");
+    for bad in [since("AAAA"), since(&format!("{token}&pinned=true"))] {
+        assert_eq!(support.api.refused(&bad, json!({})).await["field"], "since");
+    }
+}
+
+#[cluster_test]
+async fn dormant_backlog_reaches_the_device_that_lacks_it_and_not_a_later_one() {
+    let mut support = Support::start(1).await;
+    let (mut chat, backlog) = connect(&support.agent, false).await;
+    for message in messages_in(&backlog).iter().filter(|it| it["senderId"] != "c11") {
+        chat.confirm(message, "delivered").await;
+    }
+    support.wait_until_dormant().await;
+    chat.close().await;
+    support.write(12, "before the second device").await;
+    support.wait_until_dormant().await;
+    let second = support.agent.new_device("second").await;
+    support.write(12, "dormant").await;
+    support.wait_until_dormant().await;
+    support.write(13, "active").await;
+    support.cluster.stop_all().await;
+    support.cluster.start_all().await;
+
+    let texts = async |client| {
+        let messages = messages_in(&connect(client, false).await.1);
+        let mut texts =
+            Vec::from_iter(messages.iter().map(|it| str_field(it, "messageText").to_owned()));
+        texts.sort();
+        texts
+    };
+    assert_eq!(
+        texts(&support.agent).await,
+        ["active", "before the second device", "dormant", "hello"]
+    );
+    assert_eq!(texts(&second).await, ["active", "dormant"]);
+}
+
+#[cluster_test]
+async fn head_replaces_a_long_backlog_without_moving_the_cursor() {
+    let cluster = Cluster::builder().nodes(3).start().await;
+    let ann = cluster.create_user(1, "ann").await;
+    let mut bob = cluster.create_user(2, "bob").await.open_chat().await;
+    let mut cat = cluster.create_user(3, "cat").await.open_chat().await;
+    let short = cat.send_text_ok("ann", "short", "short").await;
+    let mut long = Value::Null;
+    for number in 0..65 {
+        long = bob.send_text_ok("ann", &number.to_string(), "long").await;
+    }
+    let (mut chat, frames) = connect(&ann, true).await;
+    let heads = Vec::from_iter(frames.iter().filter_map(|frame| frame.get("heads")));
+    assert_eq!(heads, [&json!([{ "conversationId": long["conversationId"], "lastSequence": 65 }])]);
+    let delivered = Vec::from_iter(messages_in(&frames).iter().map(|it| it["canonicalId"].clone()));
+    assert_eq!(delivered, [short["canonicalId"].clone()]);
+    bob.send_text_ok("ann", "live", "live").await;
+    assert_eq!(chat.next_messages(1).await[0]["sequence"], 66);
+    chat.close().await;
+    assert_eq!(messages_in(&connect(&ann, false).await.1).len(), 67);
+}
+
+#[cluster_test]
+async fn flag_reaches_the_other_devices_and_an_entry_has_its_names_and_mentions() {
+    let cluster = Cluster::builder().nodes(3).start().await;
+    let backend = cluster.create_api_key("backend", &[]).await;
+    let ann = cluster.create_user(1, "ann").await;
+    let bob = backend.provision("bob").await;
+    let eve = backend.provision("eve").await;
+    let group = bob.ok("POST /v1/groups", json!({ "groupId": "team", "members": ["ann"] })).await;
+    let path = format!("/v1/conversations/{}", str_field(&group, "conversationId"));
+    let deleted = bob.send_to_group("team", "oops", json!({ "mentions": ["ann"] })).await;
+    bob.send_to_group("team", "for ann", json!({ "mentions": ["ann"] })).await;
+    bob.send_to_group("team", "for all", json!({})).await;
+    bob.ok(&format!("DELETE /v1/messages/{deleted}"), json!({})).await;
+    let entry = ann.rest().get(&path).await;
+    assert_eq!(json!([entry["unread"], entry["mentions"]]), json!([2, 1]));
+    assert_eq!(entry["profiles"][0]["displayName"], "BOB");
+    assert_eq!(eve.refusal_code(&format!("GET {path}"), json!({})).await, "not_a_member");
+    let users = ann.rest().list("/v1/users?id=eve&id=nobody&id=bob", "users").await;
+    let names = BTreeSet::from_iter(users.iter().map(|user| str_field(user, "displayName")));
+    assert_eq!(names, ["BOB", "EVE"].into());
+
+    let (mut chat, _) = connect(&ann.via(cluster.plain_address(2)), true).await;
+    ann.rest().ok(&format!("PUT {path}/pin"), json!({})).await;
+    let flags = loop {
+        if let Some(flags) = chat.next_frame().await.get("listChanged") {
+            break flags[0].clone();
+        }
+    };
+    let id = &group["conversationId"];
+    assert_eq!(
+        flags,
+        json!({ "conversationId": id, "pinned": true, "archived": false, "muted": false })
+    );
+}
+
+#[cluster_test]
+async fn large_responses_are_compressed_unless_they_carry_a_secret() {
+    let support = Support::start(1).await;
+    let encoding = async |client: &RestClient, request: &str, accepted: &str| {
+        let response = client.send(request, &[("accept-encoding", accepted)], b"").await;
+        assert!(response.status < 300, "{request}: {}", response.status);
+        response.header("content-encoding").map(str::to_owned)
+    };
+    let list = "GET /v1/conversations";
+    assert_eq!(encoding(&support.api, list, "br, gzip").await.as_deref(), Some("gzip"));
+    assert_eq!(encoding(&support.api, list, "gzip;q=0").await, None);
+    assert_eq!(encoding(&support.api, "GET /v1/unread", "gzip").await, None);
+    assert_eq!(encoding(&support.backend, "GET /v1/admin/users/agent/export", "gzip").await, None);
+}
