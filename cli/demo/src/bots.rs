@@ -234,6 +234,8 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::Change(_)
             | ClientEvent::ChannelHead(_)
             | ClientEvent::Left { .. }
+            | ClientEvent::ListChanged { .. }
+            | ClientEvent::MessagesSkipped { .. }
             | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
             | ClientEvent::NewDevices { .. }

@@ -19,7 +19,6 @@ mod view;
 
 use std::{path::Path, time::Duration};
 
-use chat::ConversationId;
 use client::{
     Client, IdentityError, Inbox, Recipient, StartError,
     store::{OutboxMessage, SqliteStore, Store as _, StoreError, StoreOwner},
@@ -39,13 +38,24 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Unsent messages of an earlier login that are listed in the error.
 const UNSENT_SHOWN_MAX: usize = 20;
 
+/// What to do with a long backlog of unencrypted messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backlog {
+    Receive,
+    /// Leave it in the cluster, to be read on demand.
+    Skip,
+}
+
 /// `synod chat`.
 pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
     let profile = ClientProfile::from_args(&args.client)?;
-    let (client, inbox) = start_client(&profile)?;
+    let is_interactive = raw_terminal::is_interactive();
+    let prints_messages = !is_interactive && args.conversation.is_some();
+    let backlog = if prints_messages { Backlog::Receive } else { Backlog::Skip };
+    let (client, inbox) = start_client(&profile, backlog)?;
     let work = async {
         match args.conversation.as_deref() {
-            with if raw_terminal::is_interactive() => interactive::run(&client, inbox, with).await,
+            with if is_interactive => interactive::run(&client, inbox, with).await,
             Some(name) => {
                 line_mode::run(&client, inbox, resolve_recipient(&client, name).await?).await
             }
@@ -66,13 +76,17 @@ pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
 }
 
 /// Opens the local store and starts a client that resumes from it.
-pub(super) fn start_client(profile: &ClientProfile) -> Result<(Client, Inbox), Failure> {
+pub(super) fn start_client(
+    profile: &ClientProfile,
+    backlog: Backlog,
+) -> Result<(Client, Inbox), Failure> {
     let session = profile.load_session()?;
     let file = profile.store_file()?;
     let owner = StoreOwner { user: session.user.clone(), device: session.device };
     let store = open_store(&file, &owner)?;
+    let skip_backlog = backlog == Backlog::Skip;
     // `synod send` may use the same session concurrently.
-    let config = client::Config { exclusive_sender: false, ..profile.config.clone() };
+    let config = client::Config { exclusive_sender: false, skip_backlog, ..profile.config.clone() };
     let started = Client::connect_with_store(config, session, Box::new(store));
     started.map_err(|error| match error {
         StartError::Config(error) => call_failure(&error),
@@ -137,17 +151,14 @@ fn unsent_messages_failure(file: &Path, unsent: &[OutboxMessage]) -> Failure {
 async fn resolve_recipient(client: &Client, name: &str) -> Result<Recipient, Failure> {
     let user = parse_user(name)?;
     let group = parse_group(name)?;
-    let stored = client.stored_conversations().await.map_err(|error| request_failure(&error))?;
-    let is_known = |id: ConversationId| {
-        stored.iter().any(|stored| {
-            stored.conversation == id && (stored.last_message.is_some() || stored.pending > 0)
-        })
-    };
-    if is_known(ConversationId::group(&group)) {
-        return Ok(Recipient::Group(group));
-    }
-    if is_known(ConversationId::direct(client.user(), &user)) {
-        return Ok(Recipient::User(user));
+    let pending = client.pending_sends().await.map_err(|error| request_failure(&error))?;
+    for to in [Recipient::Group(group.clone()), Recipient::User(user.clone())] {
+        let id = to.conversation(client.user());
+        let newest = client.stored_history(id, None, 1).await;
+        let newest = newest.map_err(|error| request_failure(&error))?;
+        if !newest.messages.is_empty() || pending.iter().any(|send| send.conversation == id) {
+            return Ok(to);
+        }
     }
     let response = tokio::time::timeout(LOOKUP_TIMEOUT, client.group(&group)).await;
     Ok(if matches!(response, Ok(Ok(_))) { Recipient::Group(group) } else { Recipient::User(user) })

@@ -5,7 +5,7 @@ use common::context::ClientProfile;
 use common::exit::{CommandResult, Exit, Failure, call_failure, request_failure};
 use common::outln;
 
-use super::chat::start_client;
+use super::chat::{Backlog, start_client};
 use super::encryption::backup_failure;
 use crate::user::args::LogoutArgs;
 use crate::user::session::run_saving_tokens;
@@ -13,7 +13,7 @@ use crate::user::session::run_saving_tokens;
 /// Runs `synod logout`.
 pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
     let profile = ClientProfile::from_args(&args.client)?;
-    let (client, inbox) = start_client(&profile)?;
+    let (client, inbox) = start_client(&profile, Backlog::Skip)?;
     // Without a reader, the client discards incoming events and confirms none.
     drop(inbox);
     let work = async {

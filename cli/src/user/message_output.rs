@@ -49,6 +49,8 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
         | ClientEvent::ChannelHead(_)
         | ClientEvent::CaughtUp
         | ClientEvent::Left { .. }
+        | ClientEvent::ListChanged { .. }
+        | ClientEvent::MessagesSkipped { .. }
         | ClientEvent::NewGroup { .. }
         | ClientEvent::DeliveryStatus { .. }
         | ClientEvent::Presence { .. }

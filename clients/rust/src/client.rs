@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api_types::conversations::ConversationPage;
 use api_types::groups::{Group, MemberPage};
 use api_types::messages::SearchPage;
 use chat::limits::CHANNEL_BATCH_MAX;
@@ -176,8 +175,28 @@ impl Client {
         #[cfg(feature = "mls")]
         if has_keys {
             crate::key_backup::spawn_worker(&client);
+            client.spawn_background(crate::dormant::join_all);
         }
         (client, inbox)
+    }
+
+    /// Runs `work` in a task of its own, which ends with the client's task at the latest.
+    #[cfg(feature = "mls")]
+    pub(crate) fn spawn_background<F>(&self, work: impl FnOnce(WeakClient) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let detached = Client { commands: mpsc::channel(1).0, ..self.clone() };
+        let work = Box::pin(work(WeakClient { detached, commands: self.commands.downgrade() }));
+        let mut credentials = self.watch_credentials();
+        tokio::spawn(async move {
+            // The channel closes when the client's task ends.
+            let stopped = async move { while credentials.changed().await.is_ok() {} };
+            tokio::select! {
+                () = work => {}
+                () = stopped => {}
+            }
+        });
     }
 
     /// Returns the id of the logged-in user.
@@ -305,8 +324,9 @@ impl Client {
     /// read. Returns the device's cursors in the conversation. In a channel, only a confirmation
     /// with `read` is sent to the cluster.
     ///
-    /// Messages that this device cannot decrypt stop counting as unread, but their senders see them
-    /// as delivered, not read.
+    /// Without `read`, the confirmation stops before [skipped](crate::ClientEvent::MessagesSkipped)
+    /// messages. Messages that this device cannot decrypt stop counting as unread, but their
+    /// senders see them as delivered, not read.
     ///
     /// # Errors
     /// A [`RequestError`]. It is [`RequestError::Refused`] with the code `beyond_end` if `seq` is
@@ -577,22 +597,6 @@ impl Client {
         self.fetch_json(&rest::search_path(query, scope, limit)).await
     }
 
-    /// Lists at most `limit` (up to 100) of this user's conversations, most recently active first.
-    /// A device with encryption keys also joins the MLS groups of those that are encrypted, and
-    /// omits a last message that has plaintext there.
-    ///
-    /// # Errors
-    /// A [`RestError`] if the request fails.
-    pub async fn conversations(&self, limit: u32) -> Result<ConversationPage, RestError> {
-        let response: ConversationPage =
-            self.fetch_json(&format!("/v1/conversations?limit={limit}")).await?;
-        #[cfg(feature = "mls")]
-        self.join_listed_conversations(&response).await;
-        #[cfg(feature = "mls")]
-        let response = self.without_forged_previews(response).await;
-        Ok(response)
-    }
-
     /// Returns a group's name, members and settings. Of a channel's members it lists only the
     /// owners and admins; see [`Client::members`].
     ///
@@ -659,6 +663,22 @@ impl Client {
             )
         };
         self.rest.as_deref().ok_or_else(unavailable)
+    }
+}
+
+/// A handle for background work, which does not keep the client's task alive.
+#[cfg(feature = "mls")]
+pub(crate) struct WeakClient {
+    /// A handle without a channel to the client's task.
+    detached: Client,
+    commands: mpsc::WeakSender<Command>,
+}
+
+#[cfg(feature = "mls")]
+impl WeakClient {
+    /// Returns a handle, unless the application has dropped all of its own.
+    pub(crate) fn upgrade(&self) -> Option<Client> {
+        Some(Client { commands: self.commands.upgrade()?, ..self.detached.clone() })
     }
 }
 

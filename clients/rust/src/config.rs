@@ -61,6 +61,11 @@ pub struct Config {
     /// messages and pipelines them. If off, it keeps one message per conversation in flight, so
     /// that another process's messages cannot take their numbers. On by default.
     pub exclusive_sender: bool,
+    /// Whether a node may skip a long backlog of an unencrypted conversation, so that sends and
+    /// history reads do not wait behind it. The inbox then yields
+    /// [`ClientEvent::MessagesSkipped`](crate::ClientEvent::MessagesSkipped) in place of those
+    /// messages. Off by default, because a bot must see every message.
+    pub skip_backlog: bool,
     /// Supplies JWTs of the application's issuer in place of a refresh token. It is called by
     /// [`login_with_token`](crate::login_with_token), before a token expires, and after the cluster
     /// has rejected one. The connection stays open across renewals.
@@ -81,6 +86,7 @@ impl Config {
             request_timeout: DEFAULT_REQUEST_TIMEOUT,
             auto_confirm: true,
             exclusive_sender: true,
+            skip_backlog: false,
             token_callback: None,
         }
     }

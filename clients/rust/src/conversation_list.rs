@@ -1,15 +1,113 @@
-//! The unread total, threads, and the user's own flags on conversations.
+//! The user's conversation list: its pages, entries and changes, the unread total, threads, and the
+//! user's own flags on conversations.
 
-use api_types::conversations::UnreadTotal;
+mod window;
+
+use api_types::conversations::{Conversation, ConversationPage, UnreadTotal};
 use api_types::messages::HistoryPage;
 use chat::{CanonicalId, ConversationId, UserId};
+use proto::ProblemCode;
 use transport::http::Method;
 
 use crate::rest::encode_segment;
 use crate::{Client, RestError};
 
+pub use window::ConversationList;
+
+/// Selects conversations by their flags. A field that is `None` selects both values.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ConversationFilter {
+    /// Whether the user has pinned the conversation.
+    pub pinned: Option<bool>,
+    /// Whether the user has archived it.
+    pub archived: Option<bool>,
+    /// Whether it has unread messages.
+    pub unread: Option<bool>,
+}
+
+impl ConversationFilter {
+    fn matches(self, entry: &Conversation) -> bool {
+        self.pinned.is_none_or(|pinned| pinned == entry.pinned)
+            && self.archived.is_none_or(|archived| archived == entry.archived)
+            && self.unread.is_none_or(|unread| unread == (entry.unread > 0))
+    }
+}
+
+pub(crate) fn page_path(filter: ConversationFilter, after: Option<&str>, limit: u32) -> String {
+    let mut path = format!("/v1/conversations?limit={limit}");
+    let ConversationFilter { pinned, archived, unread } = filter;
+    for (name, value) in [("pinned", pinned), ("archived", archived), ("unread", unread)] {
+        path.extend(value.map(|value| format!("&{name}={value}")));
+    }
+    path.extend(after.map(|after| format!("&after={}", encode_segment(after))));
+    path
+}
+
+/// Whether a refusal says that the conversation is not, or no longer, one of the user's.
+pub(crate) fn is_gone(code: ProblemCode) -> bool {
+    matches!(code, ProblemCode::NoSuchConversation | ProblemCode::NotAMember)
+}
+
 /// Each method fails with a [`RestError`] if its request does.
 impl Client {
+    /// Returns a page of at most `limit` (up to 100) conversations, most recently active first. For
+    /// the next page, pass its `next_after` as `after`. With a filter, a page before the last can be
+    /// short or empty. [`ConversationList`] keeps such pages up to date.
+    ///
+    /// A device with encryption keys also joins the MLS groups of the entries that are encrypted,
+    /// and omits a last message that has plaintext there.
+    pub async fn conversations(
+        &self,
+        filter: ConversationFilter,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<ConversationPage, RestError> {
+        self.fetch_entries(&page_path(filter, after, limit)).await
+    }
+
+    /// Returns at most `limit` (up to 100) entries that changed or were `removed` since the `token`
+    /// of an earlier page, in no order. While `next_after` is set, ask again with the new `token`.
+    /// The error has the code `cursor_expired` if the token is too old.
+    pub async fn conversation_changes(
+        &self,
+        token: &str,
+        limit: u32,
+    ) -> Result<ConversationPage, RestError> {
+        let token = encode_segment(token);
+        self.fetch_entries(&format!("/v1/conversations?since={token}&limit={limit}")).await
+    }
+
+    /// Returns one entry of the list, however old, or `None` if the user has no such conversation.
+    pub async fn conversation(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<Conversation>, RestError> {
+        let mut entry = match self.fetch_json(&format!("/v1/conversations/{id}")).await {
+            Err(error) if error.code().is_some_and(is_gone) => return Ok(None),
+            result => result?,
+        };
+        self.check_entries(std::slice::from_mut(&mut entry)).await;
+        Ok(Some(entry))
+    }
+
+    async fn fetch_entries(&self, path: &str) -> Result<ConversationPage, RestError> {
+        let mut page: ConversationPage = self.fetch_json(path).await?;
+        self.check_entries(&mut page.conversations).await;
+        Ok(page)
+    }
+
+    #[cfg(feature = "mls")]
+    async fn check_entries(&self, entries: &mut [Conversation]) {
+        for entry in entries {
+            self.check_listed(entry).await;
+        }
+    }
+
+    #[cfg(not(feature = "mls"))]
+    fn check_entries(&self, _: &mut [Conversation]) -> std::future::Ready<()> {
+        std::future::ready(())
+    }
+
     /// Returns the unread messages in all conversations that are not muted, for a badge.
     pub async fn unread(&self) -> Result<UnreadTotal, RestError> {
         self.fetch_json("/v1/unread").await

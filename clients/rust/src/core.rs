@@ -12,13 +12,12 @@
 //! 2. The messages of a conversation are written in order, and never ahead of one that must be
 //!    retried.
 //! 3. Each message is delivered to the application once, in seq order. Gaps are filled by reading
-//!    history. In a channel, delivery skips to each head that a node announces ([`channels`]).
+//!    history. But delivery skips to each head that a node announces ([`heads`]).
 //! 4. All state is bounded by the constants in [`limits`].
 
 mod action;
 mod backoff;
 mod changes;
-mod channels;
 mod confirmations;
 mod connections;
 mod delivery;
@@ -26,6 +25,7 @@ mod delivery;
 mod encryption;
 mod frame_limits;
 mod frames;
+mod heads;
 mod history_check;
 mod limits;
 mod outbox;
@@ -52,11 +52,11 @@ pub(crate) use reads::HistoryRequest;
 
 use backoff::Jitter;
 use changes::ChangeTracker;
-use channels::ChannelSet;
 use confirmations::ConfirmationTracker;
 use connections::ConnectionSet;
 use delivery::DeliveryTracker;
 use encryption::EncryptionState;
+use heads::ChannelSet;
 use history_check::HistoryCheck;
 use outbox::Outbox;
 use persistence::Persistence;
@@ -71,6 +71,8 @@ pub(crate) struct Core {
     request_timeout: Duration,
     /// Whether to also dial the nodes that the cluster advertises.
     discover_nodes: bool,
+    /// Whether to ask nodes for heads in place of a long backlog.
+    skip_backlog: bool,
     /// The configured host names, as `host:port`.
     configured_hosts: Vec<String>,
     /// The node addresses that the cluster last advertised, unresolved.
@@ -111,6 +113,7 @@ impl Core {
             send_timeout: config.send_timeout,
             request_timeout: config.request_timeout,
             discover_nodes: config.discover_nodes,
+            skip_backlog: config.skip_backlog,
             configured_hosts: config
                 .host_names
                 .iter()

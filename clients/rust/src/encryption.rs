@@ -1,7 +1,7 @@
 //! The public API for end-to-end encryption. After [`Client::encrypt`], messages are encrypted and
 //! decrypted transparently.
 
-use api_types::conversations::ConversationPage;
+use api_types::conversations::Conversation;
 use api_types::encryption::KeyPackageList;
 use api_types::groups::{GroupKind, Member, Role};
 use api_types::messages::Message;
@@ -148,34 +148,22 @@ impl Client {
         matches!(known, Ok(Some(Some(true))))
     }
 
-    /// Joins the MLS groups of the encrypted conversations in a conversation list, so that this
-    /// device can read their next messages.
-    pub(crate) async fn join_listed_conversations(&self, page: &ConversationPage) {
-        for entry in page.conversations.iter().filter(|entry| entry.encrypted) {
-            let user = entry.user_id.as_deref().and_then(|name| UserId::parse(name).ok());
-            let group = entry.group_id.as_deref().and_then(|name| GroupId::parse(name).ok());
-            if let Some(to) = user.map(Recipient::User).or(group.map(Recipient::Group)) {
-                // A stopped client joins when it next fetches the list.
-                let _ = self.is_encrypted(&to).await;
-            }
+    /// Prepares an entry of the conversation list for the application. If it is encrypted, joins
+    /// its MLS group, so that this device can read the next messages. Removes a last message that
+    /// has plaintext although this device knows better: only a node can have written it.
+    pub(crate) async fn check_listed(&self, entry: &mut Conversation) {
+        if entry.encrypted
+            && let Some(to) = listed_recipient(entry.user_id.as_deref(), entry.group_id.as_deref())
+        {
+            // A stopped client joins when it next fetches the entry.
+            let _ = self.is_encrypted(&to).await;
         }
-    }
-
-    /// Removes each last message that has plaintext in a conversation that this device knows to be
-    /// encrypted. Only a node can have written it.
-    pub(crate) async fn without_forged_previews(
-        &self,
-        mut page: ConversationPage,
-    ) -> ConversationPage {
-        for entry in &mut page.conversations {
-            if entry.last_message.as_ref().is_some_and(has_plaintext)
-                && let Ok(id) = entry.conversation_id.0.parse::<ConversationId>()
-                && self.is_known_encrypted(id).await
-            {
-                entry.last_message = None;
-            }
+        if entry.last_message.as_ref().is_some_and(has_plaintext)
+            && let Ok(id) = entry.conversation_id.0.parse::<ConversationId>()
+            && self.is_known_encrypted(id).await
+        {
+            entry.last_message = None;
         }
-        page
     }
 
     /// Gives the devices of newly added members the group's keys, if it is encrypted.
@@ -193,6 +181,14 @@ impl Client {
         let command = KeysCommand::JoinGroup { conversation, to };
         // A stopped client joins when it next receives a message in the group.
         let _ = self.commands.send(Command::Keys(command)).await;
+    }
+}
+
+/// Returns the user or group that an entry of the conversation list names.
+pub(crate) fn listed_recipient(user: Option<&str>, group: Option<&str>) -> Option<Recipient> {
+    match group {
+        Some(group) => GroupId::parse(group).ok().map(Recipient::Group),
+        None => UserId::parse(user?).ok().map(Recipient::User),
     }
 }
 

@@ -47,6 +47,7 @@ use chat::{
 use proto::frame::SendTarget;
 use proto::frames;
 
+use crate::dormant::ListScan;
 use crate::key_backup::StoredBackup;
 use crate::{NewDevice, UnreadableReason, relations};
 use device::LocalDevice;
@@ -462,6 +463,17 @@ impl Keyring {
         self.device.key_store.put_entry(BACKUP_ENTRY, stored);
     }
 
+    /// Returns how far the device has searched the conversation list for MLS groups to join.
+    pub(crate) fn list_scan(&self) -> ListScan {
+        let stored = self.device.key_store.entry(LIST_SCAN_ENTRY);
+        stored.and_then(|stored| proto::json::from_slice(&stored).ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn set_list_scan(&mut self, scan: &ListScan) {
+        let stored = serde_json::to_vec(scan).expect("the state is valid JSON");
+        self.device.key_store.put_entry(LIST_SCAN_ENTRY, stored);
+    }
+
     /// Notes that `users` were added to or removed from a group by change number `change`.
     pub(crate) fn on_members_changed(
         &mut self,
@@ -574,6 +586,8 @@ pub(crate) enum HandshakeRefusal {
 
 /// The entry of the device's key store that holds its [`StoredBackup`].
 const BACKUP_ENTRY: &str = "backup";
+/// The entry that holds its [`ListScan`].
+const LIST_SCAN_ENTRY: &str = "list-scan";
 
 /// Stored instead of a ciphertext for a message that was sent as plaintext.
 const PLAINTEXT_MARKER: &[u8] = b"";

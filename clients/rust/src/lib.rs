@@ -54,6 +54,8 @@ mod connector;
 mod conversation_list;
 mod core;
 #[cfg(feature = "mls")]
+mod dormant;
+#[cfg(feature = "mls")]
 mod encryption;
 mod encryption_status;
 mod entropy;
@@ -84,6 +86,7 @@ pub use admin::AdminClient;
 pub use client::{Client, SendFuture, login, register};
 pub use config::{Config, Credentials, DEFAULT_REQUEST_TIMEOUT, DEFAULT_SEND_TIMEOUT, Transport};
 pub use connector::{Connector, dial};
+pub use conversation_list::{ConversationFilter, ConversationList};
 pub use encryption_status::{EncryptionStatus, NewDevice, UnreadableReason};
 pub use entropy::new_message_id;
 pub use error::{Certainty, EncryptError, RequestError, RestError, Retry, SendError};

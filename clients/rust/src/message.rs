@@ -107,8 +107,21 @@ pub struct Cursors {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ClientEvent {
     /// The next message of a conversation. Messages arrive exactly once, in order and without gaps,
-    /// except that a channel continues after each [`ClientEvent::ChannelHead`].
+    /// except that a channel continues after each [`ClientEvent::ChannelHead`], and any other
+    /// conversation after [`ClientEvent::MessagesSkipped`].
     Message(frames::Message),
+    /// The node skipped a backlog, as [`Config::skip_backlog`](crate::Config::skip_backlog) allows.
+    /// Read what is needed of it with [`Client::history`](crate::Client::history). Changes to the
+    /// skipped messages still arrive.
+    ///
+    /// Neither these messages nor later ones are confirmed as delivered until all of them have
+    /// been fetched, or are confirmed as read.
+    MessagesSkipped {
+        /// The conversation whose backlog was skipped.
+        conversation: ConversationId,
+        /// Delivery continues after this seq.
+        last_seq: Seq,
+    },
     /// Live delivery in a channel starts or continues after this head. Emitted for every channel on
     /// each connection, on joining one, and after the client has fallen far behind.
     ChannelHead(ChannelHead),
@@ -163,11 +176,16 @@ pub enum ClientEvent {
     /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
     /// already arrived, or after 30 s without an update.
     Partial(frames::Partial),
-    /// This user is a member of a new group, which has no message yet. Read the conversation list
-    /// again. The event may be repeated.
+    /// This user is a member of a new group, which has no message yet. The event may be repeated.
     NewGroup {
         /// The group's conversation.
         conversation: ConversationId,
+    },
+    /// The user pinned, archived or muted a conversation, or undid that, on any device, or read it
+    /// on another one. [`ConversationList::refresh`](crate::ConversationList::refresh) applies it.
+    ListChanged {
+        /// The conversation, or `None` if the node may have dropped such news.
+        conversation: Option<ConversationId>,
     },
     /// This user left a conversation or was removed from it. No further events follow for it.
     Left {
@@ -191,7 +209,8 @@ pub enum ClientEvent {
         /// A human-readable explanation.
         reason: String,
     },
-    /// Everything that was stored before the current connection opened has been delivered.
+    /// Everything that was stored before the current connection opened has been delivered or
+    /// skipped.
     CaughtUp,
     /// A connection is established and now carries all traffic. Also emitted when it replaces
     /// another connection.

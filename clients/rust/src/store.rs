@@ -170,6 +170,13 @@ pub enum Record {
         /// The cursors as the cluster has acknowledged them.
         confirmed: Cursors,
     },
+    /// Sets or clears the range of a conversation's messages that a node has skipped.
+    Skipped {
+        /// The conversation that lacks the messages.
+        conversation: ConversationId,
+        /// What is still missing.
+        range: Option<SkippedRange>,
+    },
     /// Sets a conversation's change cursor.
     ChangeCursor {
         /// The conversation that the cursor belongs to.
@@ -221,8 +228,8 @@ pub enum Record {
         /// The new value. `None` deletes the secret, and no copy of it may remain.
         value: Option<Vec<u8>>,
     },
-    /// Deletes a conversation's messages, cursors and order counter. Its outbox messages and
-    /// secrets remain.
+    /// Deletes a conversation's messages, cursors, skipped range and order counter. Its outbox
+    /// messages and secrets remain.
     ResetConversation(ConversationId),
 }
 
@@ -287,6 +294,24 @@ pub struct ConversationProgress {
     pub status: (Seq, Seq),
     /// The messages that a member could not decrypt, whatever `status` says.
     pub unreadable: UnreadableRanges,
+    /// The messages that a node has skipped, and that were neither fetched nor marked as read.
+    pub skipped: Option<SkippedRange>,
+}
+
+impl ConversationProgress {
+    /// Returns the seq after which delivery continues.
+    pub fn position(&self) -> Seq {
+        self.local.delivered.max(self.skipped.map_or(Seq(0), |skipped| skipped.last))
+    }
+}
+
+/// A range of seqs in which messages may be missing, because a node skipped a backlog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkippedRange {
+    /// The range starts after this seq.
+    pub after: Seq,
+    /// The last seq in the range.
+    pub last: Seq,
 }
 
 /// The latest stored message of a conversation that has a chain value. The client compares it with
@@ -327,7 +352,7 @@ pub struct StoredPage {
     /// The messages, in ascending order of seq.
     pub messages: Vec<frames::Message>,
     /// Whether the messages have no gaps and reach up to the requested `before` or, without one,
-    /// to the delivery cursor, which in a channel is at least the latest head. Missing messages
+    /// to the delivery cursor or the latest head, whichever is later. Missing messages
     /// were never delivered to this device, were discarded or have expired; read them from the
     /// cluster.
     pub complete: bool,
@@ -491,6 +516,7 @@ pub(crate) fn empty_progress(conversation: ConversationId) -> ConversationProgre
         changes_confirmed: 0,
         status: (Seq(0), Seq(0)),
         unreadable: UnreadableRanges::default(),
+        skipped: None,
     }
 }
 
@@ -501,6 +527,7 @@ fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
             progress.local = *local;
             progress.confirmed = *confirmed;
         }
+        Record::Skipped { range, .. } => progress.skipped = *range,
         Record::ChangeCursor { local, confirmed, .. } => {
             progress.changes_local = *local;
             progress.changes_confirmed = *confirmed;
@@ -517,14 +544,14 @@ fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
     }
 }
 
-/// Returns whether a page has no gaps and reaches up to `before`, or else to the delivery cursor.
+/// Returns whether a page has no gaps and reaches up to `before`, or else to `position`.
 /// Seqs are consecutive, so a gap means a missing message.
-fn is_complete(messages: &[frames::Message], before: Option<Seq>, delivered: Seq) -> bool {
+fn is_complete(messages: &[frames::Message], before: Option<Seq>, position: Seq) -> bool {
     let contiguous = messages.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
     let reaches_end = match (before, messages.last()) {
         (Some(before), Some(last)) => last.seq + 1 == before.0,
         (Some(before), None) => before.0 <= 1,
-        (None, last) => last.map_or(0, |last| last.seq) >= delivered.0,
+        (None, last) => last.map_or(0, |last| last.seq) >= position.0,
     };
     contiguous && reaches_end
 }

@@ -215,6 +215,8 @@ impl NativeClient {
             ClientEvent::Change(_)
             | ClientEvent::ChannelHead(_)
             | ClientEvent::Left { .. }
+            | ClientEvent::ListChanged { .. }
+            | ClientEvent::MessagesSkipped { .. }
             | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
             | ClientEvent::NewDevices { .. }

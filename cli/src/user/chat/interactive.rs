@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api_types::conversations::ConversationPage;
+use api_types::conversations::UnreadTotal;
 use api_types::groups::{Group, GroupKind};
 use chat::{ConversationId, Seq, UnreadableRanges, UserId};
 use client::{
@@ -16,18 +16,19 @@ use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
 use common::signals::ShutdownSignals;
 use common::style::{self, Painter};
 use futures::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
-use proto::frames::Message;
+use proto::frames::{Change, Message, change_kind::Kind};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     actions::{self, NO_CONVERSATION},
     editor::LineEditor,
     keys::{self, Key},
-    list,
+    list::{self, ClusterList, ListRows},
     raw_terminal::{self, RawTerminal},
     resolve_recipient,
     transcript::{self, LocalHistory},
-    view::{self, ChatPane, Pane, UiState},
+    view::{self, ChatPane, ListPane, Pane, UiState},
 };
 use crate::user::encryption;
 use crate::user::session::fatal_event;
@@ -43,12 +44,16 @@ const WATCHED_MAX: usize = 500;
 const RELOAD_DELAY: Duration = Duration::from_millis(20);
 /// How often the store is reloaded while a send or the encryption state is pending.
 const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum time between two updates of the conversation list that events cause.
+const LIST_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before an update that failed is repeated.
+const LIST_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Shown while a command runs in the background.
 const WORKING_NOTICE: &str = "working…";
 /// Output of `/help`. Any input that is not a command is sent as a message.
 const HELP: [&str; 16] = [
     "/to NAME         open the conversation with a user or group",
-    "/list            list your conversations",
+    "/list            list your conversations; PageDown or /more shows older ones",
     "/members         list the members of this conversation",
     "/more, PageUp    show older messages; PageDown shows newer ones",
     "/edit TEXT       replace the text of your last message",
@@ -66,12 +71,19 @@ const HELP: [&str; 16] = [
 ];
 
 enum ClusterResponse {
-    List(Result<ConversationPage, RestError>),
+    List(Box<ListUpdate>),
     /// A history page of the named conversation. The client has already stored its messages.
     Page(String, Result<MessagePage, RequestError>),
     Group(Result<Group, RestError>),
     /// The output of a command that ran in the background.
     Notice(Vec<String>),
+}
+
+struct ListUpdate {
+    list: ClusterList,
+    /// `None` if only the total was requested.
+    rows: Option<Result<ListRows, RestError>>,
+    total: Result<UnreadTotal, RestError>,
 }
 
 struct ChatApp<'a> {
@@ -83,6 +95,16 @@ struct ChatApp<'a> {
     unreadable: BTreeMap<ConversationId, UnreadableRanges>,
     /// The seq up to which a read receipt was sent for the open conversation.
     confirmed_read: Seq,
+    /// The task that sends the latest read receipt.
+    read_receipt: Option<JoinHandle<()>>,
+    /// `None` while a request updates it, so that updates do not overlap.
+    list: Option<ClusterList>,
+    /// The cluster's rows, while a conversation is open.
+    hidden_rows: Option<ListRows>,
+    /// When to update the conversation list and the unread total.
+    update_list_at: Option<Instant>,
+    /// The earliest time for an update that an event causes.
+    list_paused_until: Instant,
     requests: FuturesUnordered<LocalBoxFuture<'a, ClusterResponse>>,
     /// When to reload the open conversation from the store.
     reload_at: Option<Instant>,
@@ -107,6 +129,7 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -
             tty.draw(|frame| view::render(&app.ui, frame, paint)).map_err(failed)?;
         }
         let reload_at = app.reload_at;
+        let update_at = app.update_list_at.filter(|_| app.list.is_some());
         tokio::select! {
             event = tty.events.recv() => {
                 let Some(event) = event else { return Ok(Exit::Ok) };
@@ -120,12 +143,15 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -
                 }
             }
             incoming = inbox.next() => match incoming {
-                Some(incoming) => app.on_incoming(incoming)?,
+                Some(incoming) => app.on_incoming(incoming).await?,
                 None => return Err(send_failure(&SendError::Stopped)),
             },
             Some(response) = app.requests.next() => app.on_response(response).await,
             () = sleep_until(reload_at.unwrap_or_else(Instant::now)), if reload_at.is_some() => {
                 app.reload().await;
+            }
+            () = sleep_until(update_at.unwrap_or_else(Instant::now)), if update_at.is_some() => {
+                app.update_list();
             }
             () = signals.graceful.cancelled() => return Ok(Exit::Ok),
         }
@@ -138,7 +164,11 @@ impl<'a> ChatApp<'a> {
             client.stored_conversations().await.map_err(|error| request_failure(&error))?;
         let ui = UiState {
             offline_reason: Some("connecting to a node".to_owned()),
-            pane: Pane::List(Vec::new()),
+            pane: Pane::List(ListPane {
+                rows: ListRows { is_local: true, ..ListRows::default() },
+                first: 0,
+            }),
+            unread_total: None,
             new_messages: BTreeMap::new(),
             notice: Vec::new(),
             input: LineEditor::default(),
@@ -150,19 +180,51 @@ impl<'a> ChatApp<'a> {
             receipts: stored.iter().map(|stored| (stored.conversation, stored.status)).collect(),
             unreadable: stored.into_iter().map(|it| (it.conversation, it.unreadable)).collect(),
             confirmed_read: Seq(0),
+            read_receipt: None,
+            list: Some(ClusterList::new()),
+            hidden_rows: None,
+            update_list_at: None,
+            list_paused_until: Instant::now(),
             requests: FuturesUnordered::new(),
             reload_at: None,
             discard_typeahead: false,
         })
     }
 
-    /// Shows the conversation list from the local store, and requests the current one from the
-    /// cluster.
+    /// Shows the conversation list as it is known, and requests its changes from the cluster.
     async fn show_list(&mut self) {
+        // Offline, only the store knows of the messages that were written since.
+        let rows = self.hidden_rows.take().filter(|_| self.ui.offline_reason.is_none());
+        match (rows, &mut self.ui.pane) {
+            (_, Pane::List(list_pane)) if !list_pane.rows.is_local => list_pane.first = 0,
+            (Some(rows), pane) => *pane = Pane::List(ListPane { rows, first: 0 }),
+            (None, pane) => {
+                *pane = Pane::List(ListPane::default());
+                self.show_local_rows().await;
+            }
+        }
+        self.update_list_at = Some(Instant::now());
+    }
+
+    async fn show_local_rows(&mut self) {
         // Ignore the error: a stopped client reports the reason through its inbox.
-        let summaries = list::from_local_store(self.client).await.unwrap_or_default();
-        self.ui.pane = Pane::List(summaries);
-        self.request_pane_data();
+        let rows = list::from_local_store(self.client, self.wanted_rows()).await;
+        if let Pane::List(list_pane) = &mut self.ui.pane {
+            list_pane.rows = rows.unwrap_or_default();
+        }
+    }
+
+    /// Returns how many rows of the list reach to the end of the next screen.
+    fn wanted_rows(&self) -> usize {
+        match &self.ui.pane {
+            Pane::List(list_pane) => list_pane.first + 2 * style::size().height,
+            Pane::Chat(_) => 0,
+        }
+    }
+
+    fn lacks_rows(&self) -> bool {
+        matches!(&self.ui.pane, Pane::List(ListPane { rows, .. })
+            if rows.has_more && rows.summaries.len() < self.wanted_rows())
     }
 
     async fn open_conversation(&mut self, name: &str) -> Result<(), Failure> {
@@ -170,7 +232,7 @@ impl<'a> ChatApp<'a> {
         let members =
             if matches!(to, Recipient::User(_)) { vec![name.to_owned()] } else { Vec::new() };
         self.ui.new_messages.remove(name);
-        self.ui.pane = Pane::Chat(ChatPane {
+        let pane = Pane::Chat(ChatPane {
             to,
             id: name.to_owned(),
             members,
@@ -178,9 +240,13 @@ impl<'a> ChatApp<'a> {
             presence: BTreeMap::new(),
             entries: Vec::new(),
             page_stack: Vec::new(),
+            last_seq: Seq(0),
             is_encrypted: false,
             verification: VerificationSummary::default(),
         });
+        if let Pane::List(ListPane { rows, .. }) = std::mem::replace(&mut self.ui.pane, pane) {
+            self.hidden_rows = (!rows.is_local).then_some(rows);
+        }
         self.confirmed_read = Seq(0);
         self.watch_presence().await;
         self.request_pane_data();
@@ -207,7 +273,7 @@ impl<'a> ChatApp<'a> {
     /// incomplete.
     fn request_pane_data(&mut self) {
         let client = self.client;
-        let Pane::Chat(chat_pane) = &self.ui.pane else { return self.request_list() };
+        let Pane::Chat(chat_pane) = &self.ui.pane else { return self.schedule_list_update() };
         if self.requests.len() >= REQUESTS_MAX {
             return;
         }
@@ -229,25 +295,66 @@ impl<'a> ChatApp<'a> {
         }
     }
 
-    fn request_list(&mut self) {
+    /// Schedules an update. A burst of events shares one.
+    fn schedule_list_update(&mut self) {
+        let at = self.list_paused_until;
+        self.update_list_at = Some(self.update_list_at.map_or(at, |before| before.min(at)));
+    }
+
+    /// Requests the unread total and, if the list is shown, its changes and missing rows.
+    fn update_list(&mut self) {
+        let Some(mut list) = self.list.take() else { return };
+        self.update_list_at = None;
+        self.list_paused_until = Instant::now() + LIST_UPDATE_INTERVAL;
         let client = self.client;
-        if self.requests.len() < REQUESTS_MAX {
-            let request =
-                async move { ClusterResponse::List(client.conversations(list::LISTED_MAX).await) };
-            self.requests.push(Box::pin(request));
+        let is_shown = matches!(self.ui.pane, Pane::List(_));
+        let wanted = self.wanted_rows();
+        if list.needs_page(wanted) {
+            // The changes follow this page.
+            self.schedule_list_update();
+        }
+        let read_receipt = self.read_receipt.take();
+        self.requests.push(Box::pin(async move {
+            // The counts must not include what the user has just read.
+            if let Some(task) = read_receipt {
+                let _ = task.await;
+            }
+            let rows =
+                async { if is_shown { Some(list.update(client, wanted).await) } else { None } };
+            let (rows, total) = tokio::join!(rows, client.unread());
+            ClusterResponse::List(Box::new(ListUpdate { list, rows, total }))
+        }));
+    }
+
+    fn on_list_update(&mut self, update: ListUpdate) {
+        self.list = Some(update.list);
+        if update.total.is_err() || matches!(update.rows, Some(Err(_))) {
+            self.update_list_at.get_or_insert(Instant::now() + LIST_RETRY_DELAY);
+        }
+        self.ui.unread_total = update.total.ok();
+        let Some(Ok(rows)) = update.rows else { return };
+        match &mut self.ui.pane {
+            Pane::List(list_pane) => {
+                list_pane.first = list_pane.first.min(rows.summaries.len().saturating_sub(1));
+                list_pane.rows = rows;
+            }
+            Pane::Chat(_) => self.hidden_rows = Some(rows),
+        }
+        if self.lacks_rows() {
+            self.schedule_list_update();
         }
     }
 
     async fn on_response(&mut self, response: ClusterResponse) {
         match response {
-            ClusterResponse::List(Ok(response)) => {
-                let stored = self.client.stored_conversations().await.unwrap_or_default();
-                if let Pane::List(summaries) = &mut self.ui.pane {
-                    *summaries = list::from_cluster(&response, &stored);
-                }
-            }
+            ClusterResponse::List(update) => self.on_list_update(*update),
             ClusterResponse::Page(id, Err(RequestError::Refused(problem))) if self.is_open(&id) => {
                 self.ui.notice = vec![problem.detail];
+            }
+            ClusterResponse::Page(id, Ok(page)) if self.is_open(&id) => {
+                if let Pane::Chat(chat_pane) = &mut self.ui.pane {
+                    chat_pane.last_seq = page.last_seq;
+                }
             }
             ClusterResponse::Group(Ok(group)) => self.set_members(&group).await,
             // Appended, so that it does not replace a recovery key that is being shown.
@@ -256,9 +363,18 @@ impl<'a> ChatApp<'a> {
                 self.ui.notice.extend(lines);
             }
             // Failed requests are repeated after the next reconnect.
-            ClusterResponse::List(_) | ClusterResponse::Page(..) | ClusterResponse::Group(_) => {}
+            ClusterResponse::Page(..) | ClusterResponse::Group(_) => {}
         }
         self.schedule_reload();
+    }
+
+    /// Requests what the screen shows of a conversation, because the store may not have it.
+    fn refetch(&mut self, conversation: ConversationId) {
+        let own_user = self.client.user();
+        if matches!(&self.ui.pane, Pane::Chat(it) if it.to.conversation(own_user) == conversation) {
+            self.request_pane_data();
+        }
+        self.schedule_list_update();
     }
 
     fn is_open(&self, id: &str) -> bool {
@@ -280,7 +396,32 @@ impl<'a> ChatApp<'a> {
         }
     }
 
-    fn on_incoming(&mut self, incoming: ClientEvent) -> Result<(), Failure> {
+    /// Applies a change of membership to the open group.
+    async fn apply_member_change(&mut self, change: &Change) {
+        let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
+        let conversation = chat_pane.to.conversation(self.client.user());
+        // A channel lists only its owners and admins.
+        if change.conversation.as_ref() != conversation.as_bytes()
+            || chat_pane.members.is_empty()
+            || chat_pane.channel_size.is_some()
+        {
+            return;
+        }
+        match change.kind.as_ref().and_then(|what| what.kind.as_ref()) {
+            Some(Kind::Added(added)) => {
+                chat_pane.members.retain(|member| !added.members.contains(member));
+                chat_pane.members.extend_from_slice(&added.members);
+            }
+            Some(Kind::Removed(removed)) => {
+                chat_pane.members.retain(|member| *member != removed.member);
+                chat_pane.presence.remove(&removed.member);
+            }
+            _ => return,
+        }
+        self.watch_presence().await;
+    }
+
+    async fn on_incoming(&mut self, incoming: ClientEvent) -> Result<(), Failure> {
         if let Some(failure) = fatal_event(&incoming) {
             return Err(failure);
         }
@@ -305,21 +446,25 @@ impl<'a> ChatApp<'a> {
             ClientEvent::Connected { .. } => {
                 self.ui.offline_reason = None;
                 self.request_pane_data();
-                if matches!(self.ui.pane, Pane::Chat(_)) {
-                    // Fetching the list makes a new device join all encrypted conversations, not
-                    // just the open one.
-                    self.request_list();
-                }
+                self.schedule_list_update();
             }
             // The node sends no earlier posts, and the store may have discarded its own.
-            ClientEvent::ChannelHead(head) if self.is_open(head.group.as_str()) => {
-                self.request_pane_data();
+            ClientEvent::ChannelHead(head) => self.refetch(head.conversation),
+            ClientEvent::NewGroup { .. } | ClientEvent::ListChanged { .. } => {
+                self.schedule_list_update();
             }
-            ClientEvent::NewGroup { .. } => self.request_list(),
+            ClientEvent::Change(change) => {
+                // The other changes alter nothing in a row of the list.
+                let kind = change.kind.as_ref().and_then(|what| what.kind.as_ref());
+                if matches!(kind, Some(Kind::Edited(_) | Kind::Deleted(_) | Kind::Renamed(_))) {
+                    self.schedule_list_update();
+                }
+                self.apply_member_change(&change).await;
+            }
             ClientEvent::Disconnected { reason } => self.ui.offline_reason = Some(reason),
-            ClientEvent::HistoryRewritten { .. } | ClientEvent::Left { .. } => {
-                self.request_pane_data()
-            }
+            ClientEvent::HistoryRewritten { conversation }
+            | ClientEvent::Left { conversation }
+            | ClientEvent::MessagesSkipped { conversation, .. } => self.refetch(conversation),
             // Send the read receipt again: in an encrypted conversation, only messages that arrived
             // in order were confirmed.
             ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
@@ -327,12 +472,10 @@ impl<'a> ChatApp<'a> {
                 self.ui.notice.push(encryption::BACKUP_STOPPED_NOTICE.to_owned());
             }
             // The reload shows these.
-            ClientEvent::Change(_)
-            | ClientEvent::NewDevices { .. }
+            ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
             | ClientEvent::VerificationChanged { .. }
             | ClientEvent::MessagesRestored { .. }
-            | ClientEvent::ChannelHead(_)
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::StoreFailed { .. }
@@ -352,9 +495,7 @@ impl<'a> ChatApp<'a> {
         {
             *self.ui.new_messages.entry(id.to_owned()).or_default() += 1;
         }
-        if matches!(self.ui.pane, Pane::List(_)) && self.requests.is_empty() {
-            self.request_pane_data();
-        }
+        self.schedule_list_update();
     }
 
     fn schedule_reload(&mut self) {
@@ -395,14 +536,18 @@ impl<'a> ChatApp<'a> {
             verification::summary(client, &chat_pane.to).await.unwrap_or_default();
         let messages = page.messages;
         let is_older_page = page_end.is_some();
+        let end = page_end.map_or(chat_pane.last_seq, |end| Seq(end.0.saturating_sub(1)));
         chat_pane.entries =
-            LocalHistory { messages, pending, refused, receipts, unreadable, is_older_page }
+            LocalHistory { messages, pending, refused, receipts, unreadable, is_older_page, end }
                 .entries(own_user);
         if !is_older_page && last > self.confirmed_read {
             self.confirmed_read = last;
             let client = client.clone();
-            // The result is not needed: the next receipt covers this one too.
-            tokio::spawn(async move { client.confirm(conversation, last, true).await });
+            self.read_receipt = Some(tokio::spawn(async move {
+                // The result is not needed: the next receipt covers this one too.
+                let _ = client.confirm(conversation, last, true).await;
+            }));
+            self.schedule_list_update();
         }
     }
 
@@ -412,6 +557,9 @@ impl<'a> ChatApp<'a> {
             Key::Interrupt => return true,
             Key::EndOfInput if self.ui.input.is_empty() => return true,
             Key::EndOfInput => self.ui.input.handle_key(Key::Delete),
+            Key::PageUp | Key::PageDown if matches!(self.ui.pane, Pane::List(_)) => {
+                self.scroll_list(matches!(key, Key::PageDown)).await;
+            }
             Key::PageUp => self.page_up().await,
             Key::PageDown => {
                 if let Pane::Chat(chat_pane) = &mut self.ui.pane {
@@ -435,6 +583,26 @@ impl<'a> ChatApp<'a> {
         false
     }
 
+    /// Moves the list by one screen, and loads more of it before its end comes into view.
+    async fn scroll_list(&mut self, is_down: bool) {
+        self.ui.notice.clear();
+        // The last row says that there is more.
+        let step = view::content_rows(&self.ui, style::size()).saturating_sub(1).max(1);
+        let Pane::List(ListPane { rows, first }) = &mut self.ui.pane else { return };
+        if !is_down {
+            *first = first.saturating_sub(step);
+        } else if *first + step < rows.summaries.len() {
+            *first += step;
+        }
+        let is_local = rows.is_local;
+        if self.lacks_rows() {
+            if is_local {
+                self.show_local_rows().await;
+            }
+            self.update_list_at = Some(Instant::now());
+        }
+    }
+
     async fn page_up(&mut self) {
         let oldest = view::oldest_visible_seq(&self.ui, style::size());
         self.ui.notice.clear();
@@ -452,7 +620,10 @@ impl<'a> ChatApp<'a> {
     async fn run_command(&mut self, line: &str) -> bool {
         let (command, name) = line.split_once(' ').unwrap_or((line, ""));
         if command == "more" {
-            self.page_up().await;
+            match self.ui.pane {
+                Pane::List(_) => self.scroll_list(true).await,
+                Pane::Chat(_) => self.page_up().await,
+            }
             return false;
         }
         self.ui.notice.clear();
@@ -525,7 +696,8 @@ impl<'a> ChatApp<'a> {
         self.ui.notice.clear();
         let chat_pane = match &mut self.ui.pane {
             Pane::Chat(chat_pane) => chat_pane,
-            Pane::List(summaries) => {
+            Pane::List(list_pane) => {
+                let summaries = &list_pane.rows.summaries;
                 let number = text.trim().parse::<usize>().ok();
                 let summary = number.and_then(|number| summaries.get(number.checked_sub(1)?));
                 let name = summary.map_or(text.trim(), |summary| summary.id.as_str()).to_owned();
@@ -554,7 +726,7 @@ mod tests {
         store::{CommitMode, MemoryStore, Record, Store as _, StoreOwner},
     };
     use futures::future::BoxFuture;
-    use proto::frames::MessageBody;
+    use proto::frames::{Added, ChangeKind, MessageBody};
     use transport::{DialError, FramedConnection};
 
     use super::*;
@@ -609,8 +781,7 @@ mod tests {
         view::tests::screen_text(&app.ui, style::TerminalSize { width: 80, height: 20 })
     }
 
-    #[tokio::test]
-    async fn offline_chat_shows_history_and_queues_messages() {
+    fn offline_client() -> (Client, Inbox) {
         let config = Config::new(vec![([127, 0, 0, 1], 9).into()], Vec::new());
         let credentials = Credentials {
             user: user("alice"),
@@ -625,7 +796,35 @@ mod tests {
             Arc::new(OfflineConnector),
             Box::new(store_with_message()),
         );
-        let (client, _inbox) = started.expect("the client starts with its own store");
+        started.expect("the client starts with its own store")
+    }
+
+    #[tokio::test]
+    async fn member_change_is_applied_without_a_request_but_a_pin_updates_the_list() {
+        let (client, _inbox) = offline_client();
+        let mut app = ChatApp::new(&client).await.expect("the client has a store");
+        app.open_conversation("bob").await.expect("a valid name");
+        app.requests.clear();
+        app.update_list_at = None;
+        let id = ConversationId::direct(&user("alice"), &user("bob"));
+        let added = Added { members: vec!["carol".to_owned()] };
+        let change = Change {
+            conversation: bytes::Bytes::copy_from_slice(id.as_bytes()),
+            kind: Some(ChangeKind { kind: Some(Kind::Added(added)) }),
+            ..Change::default()
+        };
+        app.on_incoming(ClientEvent::Change(change)).await.expect("not fatal");
+        assert_eq!(app.members_text(), "bob, carol");
+        assert!(app.requests.is_empty() && app.update_list_at.is_none());
+        let pinned = ClientEvent::ListChanged { conversation: Some(id) };
+        app.on_incoming(pinned).await.expect("not fatal");
+        assert!(app.update_list_at.is_some());
+        client.stop().await;
+    }
+
+    #[tokio::test]
+    async fn offline_chat_shows_history_and_queues_messages() {
+        let (client, _inbox) = offline_client();
         let mut app = ChatApp::new(&client).await.expect("the client has a store");
         app.open_conversation("bob").await.expect("a valid name");
         assert!(screen_text(&app).contains("bob: are you there?"), "{}", screen_text(&app));

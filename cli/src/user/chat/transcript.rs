@@ -22,10 +22,12 @@ pub(super) struct LocalHistory {
     pub(super) unreadable: UnreadableRanges,
     /// The user has paged back, so the newest messages are not included.
     pub(super) is_older_page: bool,
+    /// The seq that the page should reach, as far as that is known.
+    pub(super) end: Seq,
 }
 
-/// One displayed message.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// One displayed message, or a note in place of missing ones.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct TranscriptEntry {
     /// `None` for a pending or refused message.
     pub(super) seq: Option<Seq>,
@@ -34,6 +36,8 @@ pub(super) struct TranscriptEntry {
     pub(super) text: String,
     /// Set for the user's own messages.
     pub(super) status: Option<SendStatus>,
+    /// The entry stands for messages that this device does not have.
+    pub(super) is_gap: bool,
 }
 
 /// The status of one of the user's own messages.
@@ -63,8 +67,12 @@ impl LocalHistory {
     /// Returns the entries in display order: stored messages, with refused ones inserted by the
     /// time they were written, then pending ones.
     pub(super) fn entries(&self, own_user: &UserId) -> Vec<TranscriptEntry> {
-        let mut entries: Vec<TranscriptEntry> =
-            self.messages.iter().filter_map(|message| self.entry(own_user, message)).collect();
+        let mut entries = Vec::new();
+        for (index, message) in self.messages.iter().enumerate() {
+            entries.extend(self.entry(own_user, message));
+            let next = self.messages.get(index + 1).map_or(self.end.0 + 1, |next| next.seq);
+            entries.extend(gap_entry(message, next));
+        }
         let first = self.messages.first().map_or(0, |message| message.seq);
         for RefusedMessage { message: send, problem } in &self.refused {
             let refused =
@@ -105,8 +113,19 @@ impl LocalHistory {
             sender: message.sender.clone(),
             text,
             status: (message.sender == own_user.as_str() && added.is_empty()).then_some(status),
+            is_gap: false,
         })
     }
+}
+
+/// Returns a note if messages are missing between `message` and the seq `next`.
+fn gap_entry(message: &Message, next: u64) -> Option<TranscriptEntry> {
+    let text = match next.saturating_sub(message.seq + 1) {
+        0 => return None,
+        1 => "… 1 message is not loaded".to_owned(),
+        missing => format!("… {missing} messages are not loaded"),
+    };
+    Some(TranscriptEntry { at_ms: message.at_ms, text, is_gap: true, ..TranscriptEntry::default() })
 }
 
 fn outgoing_entry(own_user: &UserId, send: &OutboxMessage, status: SendStatus) -> TranscriptEntry {
@@ -122,6 +141,7 @@ fn outgoing_entry(own_user: &UserId, send: &OutboxMessage, status: SendStatus) -
         sender: own_user.to_string(),
         text,
         status: Some(status),
+        is_gap: false,
     }
 }
 
@@ -234,6 +254,18 @@ mod tests {
         };
         let statuses: Vec<_> = displayed(&history).into_iter().map(|(_, status)| status).collect();
         assert_eq!(statuses, [Some(SendStatus::Delivered), Some(SendStatus::Read)]);
+    }
+
+    #[test]
+    fn missing_messages_are_noted_where_they_belong() {
+        let history = LocalHistory {
+            messages: vec![message(125, "bob", "old"), message(862, "bob", "new")],
+            end: Seq(863),
+            ..LocalHistory::default()
+        };
+        let texts: Vec<String> = displayed(&history).into_iter().map(|(text, _)| text).collect();
+        let expected = ["old", "… 736 messages are not loaded", "new", "… 1 message is not loaded"];
+        assert_eq!(texts, expected);
     }
 
     #[test]

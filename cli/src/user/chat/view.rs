@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_types::conversations::UnreadTotal;
 use chat::{Seq, Timestamp};
 use client::Recipient;
 use common::style::{Painter, Span, TerminalSize, TextStyle, char_width, display_width, sanitize};
@@ -31,6 +32,8 @@ pub(super) struct UiState {
     pub(super) pane: Pane,
     /// New messages in other conversations, by conversation name.
     pub(super) new_messages: BTreeMap<String, usize>,
+    /// The cluster's count over all conversations, once it is known.
+    pub(super) unread_total: Option<UnreadTotal>,
     /// Temporary lines, such as an error or a command's output.
     pub(super) notice: Vec<String>,
     pub(super) input: LineEditor,
@@ -40,8 +43,16 @@ pub(super) struct UiState {
 
 /// What the main area shows.
 pub(super) enum Pane {
-    List(Vec<list::ConversationSummary>),
+    List(ListPane),
     Chat(ChatPane),
+}
+
+/// The conversation list.
+#[derive(Default)]
+pub(super) struct ListPane {
+    pub(super) rows: list::ListRows,
+    /// The index of the first visible row.
+    pub(super) first: usize,
 }
 
 /// The open conversation.
@@ -58,6 +69,8 @@ pub(super) struct ChatPane {
     pub(super) entries: Vec<TranscriptEntry>,
     /// A stack with the exclusive upper seq bound of each page that the user has scrolled back to.
     pub(super) page_stack: Vec<Seq>,
+    /// The highest seq that a node has reported, which the store may lack.
+    pub(super) last_seq: Seq,
     /// The conversation is end-to-end encrypted.
     pub(super) is_encrypted: bool,
     pub(super) verification: VerificationSummary,
@@ -74,10 +87,7 @@ pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
     let content_rows = rows.saturating_sub(notice.len());
     let mut lines = vec![header(ui)];
     match &ui.pane {
-        Pane::List(summaries) => {
-            let visible = &summaries[..summaries.len().min(content_rows)];
-            lines.extend(list_rows(ui, visible).into_iter().take(content_rows));
-        }
+        Pane::List(list_pane) => lines.extend(list_rows(ui, list_pane, content_rows)),
         Pane::Chat(chat_pane) => {
             let newest_first = entry_blocks(ui, chat_pane, width).flatten().rev();
             let mut visible: Vec<_> = newest_first.take(content_rows).collect();
@@ -98,17 +108,21 @@ pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
     frame.set_cursor_position((column, last_row));
 }
 
-/// Returns the seq of the oldest fully visible message. The previous page ends just before it.
+/// Returns how many rows of the screen show messages or conversations.
+pub(super) fn content_rows(ui: &UiState, size: TerminalSize) -> usize {
+    size.height.saturating_sub(RESERVED_ROWS + notice_rows(ui, size.width.max(WIDTH_MIN)).len())
+}
+
+/// Returns the seq of the oldest fully visible message that follows all visible gaps. The previous
+/// page ends just before it.
 pub(super) fn oldest_visible_seq(ui: &UiState, size: TerminalSize) -> Option<Seq> {
-    let TerminalSize { width, height } = size;
     let Pane::Chat(chat_pane) = &ui.pane else { return None };
-    let width = width.max(WIDTH_MIN);
-    let mut free_rows = height.saturating_sub(RESERVED_ROWS + notice_rows(ui, width).len());
-    let blocks = entry_blocks(ui, chat_pane, width);
+    let mut free_rows = content_rows(ui, size);
+    let blocks = entry_blocks(ui, chat_pane, size.width.max(WIDTH_MIN));
     let mut oldest = None;
     for (entry, block) in chat_pane.entries.iter().rev().zip(blocks.rev()) {
         // Count the newest message even if it is taller than the screen, so that paging advances.
-        if block.len() > free_rows && oldest.is_some() {
+        if (block.len() > free_rows || entry.is_gap) && oldest.is_some() {
             break;
         }
         free_rows = free_rows.saturating_sub(block.len());
@@ -129,6 +143,9 @@ fn notice_rows(ui: &UiState, width: usize) -> Vec<Vec<Span>> {
 
 fn header(ui: &UiState) -> Vec<Span> {
     let (title, encryption_label, status) = match &ui.pane {
+        Pane::List(list_pane) if list_pane.rows.is_local => {
+            ("conversations on this device", "", String::new())
+        }
         Pane::List(_) => ("conversations", "", String::new()),
         Pane::Chat(chat_pane) => {
             let encryption_label = match chat_pane.is_encrypted {
@@ -184,15 +201,21 @@ fn footer(ui: &UiState) -> Vec<Span> {
         true => spans.push((TextStyle::Faint, "/help".to_owned())),
         false => spans.push((TextStyle::Good, format!("unread: {}", shown.join(", ")))),
     }
+    if let Some(total) = ui.unread_total.and_then(list::total_text) {
+        spans.push((TextStyle::Good, format!("   {total}")));
+    }
     spans
 }
 
-fn list_rows(ui: &UiState, summaries: &[list::ConversationSummary]) -> Vec<Vec<Span>> {
-    if summaries.is_empty() {
-        return vec![vec![(
-            TextStyle::Faint,
-            "no conversations yet: type a user's name to start one".to_owned(),
-        )]];
+/// Returns at most `height` rows. The last one says so if the list goes on.
+fn list_rows(ui: &UiState, list_pane: &ListPane, height: usize) -> Vec<Vec<Span>> {
+    let ListPane { rows: list::ListRows { summaries, has_more, is_local }, first } = list_pane;
+    if summaries.is_empty() && !has_more && height > 0 {
+        let hint = match is_local {
+            true => "waiting for the cluster: type a name to open a conversation",
+            false => "no conversations yet: type a user's name to start one",
+        };
+        return vec![vec![(TextStyle::Faint, hint.to_owned())]];
     }
     let item = |(number, item): (usize, &list::ConversationSummary)| {
         let (day, time) = local_date_time(ui, item.at_ms);
@@ -203,7 +226,15 @@ fn list_rows(ui: &UiState, summaries: &[list::ConversationSummary]) -> Vec<Vec<S
             (TextStyle::Plain, format!("  {}", item.last_text)),
         ]
     };
-    (1..).zip(summaries).map(item).collect()
+    let mut rows: Vec<_> = (1..).zip(summaries).skip(*first).take(height).map(item).collect();
+    let end = first + rows.len();
+    if *has_more || end < summaries.len() {
+        rows.truncate(height.saturating_sub(1));
+        let hint = if rows.len() + 1 < height { "loading…" } else { "PageDown for more" };
+        rows.push(vec![(TextStyle::Faint, format!("{:5}{hint}", ""))]);
+    }
+    rows.truncate(height);
+    rows
 }
 
 /// Returns the rows of each entry, preceded by a date row whenever the day changes. It is lazy,
@@ -227,6 +258,9 @@ fn entry_blocks(
 
 /// Renders one message: time, sender, wrapped text and, for the user's own messages, the status.
 fn entry_rows(entry: &TranscriptEntry, time: &str, width: usize) -> Vec<Vec<Span>> {
+    if entry.is_gap {
+        return vec![vec![(TextStyle::Warning, format!("{:INDENT$}{}", "", entry.text))]];
+    }
     let status = entry.status.as_ref().map(SendStatus::label).unwrap_or_default();
     let tone = match &entry.status {
         Some(SendStatus::Failed(_)) => TextStyle::Bad,
@@ -308,7 +342,13 @@ pub(super) mod tests {
     fn entry(seq: u64, text: &str) -> TranscriptEntry {
         let sender = "bob".to_owned();
         let text = text.to_owned();
-        TranscriptEntry { seq: Some(Seq(seq)), at_ms: seq * 60_000, sender, text, status: None }
+        TranscriptEntry {
+            seq: Some(Seq(seq)),
+            at_ms: seq * 60_000,
+            sender,
+            text,
+            ..Default::default()
+        }
     }
 
     fn ui_with(entries: Vec<TranscriptEntry>) -> UiState {
@@ -321,12 +361,14 @@ pub(super) mod tests {
             presence: BTreeMap::from([("bob".to_owned(), (true, None))]),
             entries,
             page_stack: Vec::new(),
+            last_seq: Seq(0),
             is_encrypted: false,
         };
         UiState {
             offline_reason: None,
             pane: Pane::Chat(chat_pane),
             new_messages: BTreeMap::new(),
+            unread_total: None,
             notice: Vec::new(),
             input: LineEditor::default(),
             utc_offset_ms: 0,
@@ -432,6 +474,38 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn paging_back_does_not_jump_over_missing_messages() {
+        let gap = TranscriptEntry { is_gap: true, ..TranscriptEntry::default() };
+        let ui = ui_with(vec![entry(125, "old"), gap, entry(862, "new")]);
+        let size = TerminalSize { width: 40, height: 12 };
+        assert_eq!(oldest_visible_seq(&ui, size), Some(Seq(862)));
+    }
+
+    #[test]
+    fn list_scrolls_and_never_passes_a_part_off_as_the_whole() {
+        let size = TerminalSize { width: 60, height: 6 };
+        let row =
+            |number| list::ConversationSummary { id: format!("u{number}"), ..Default::default() };
+        let mut ui = ui_with(Vec::new());
+        ui.unread_total = Some(UnreadTotal { messages: 20_000, conversations: 9, capped: true });
+        let summaries = (1..=5).map(row).collect();
+        let rows = list::ListRows { summaries, has_more: true, is_local: false };
+        ui.pane = Pane::List(ListPane { rows, first: 2 });
+        let expected = [
+            " conversations",
+            "   3  1970-01-01 00:00  u3",
+            "   4  1970-01-01 00:00  u4",
+            "      PageDown for more",
+            " /help   20000+ unread in total",
+            "> |",
+        ];
+        assert_eq!(screen_text(&ui, size), expected.join("\n"));
+        let rows = list::ListRows { is_local: true, ..Default::default() };
+        ui.pane = Pane::List(ListPane { rows, first: 0 });
+        assert!(!screen_text(&ui, size).contains("no conversations yet"));
+    }
+
+    #[test]
     fn list_shows_numbered_conversations_or_a_hint() {
         let bob = list::ConversationSummary {
             id: "bob".to_owned(),
@@ -439,12 +513,13 @@ pub(super) mod tests {
             ..list::ConversationSummary::default()
         };
         let mut ui = ui_with(Vec::new());
-        ui.pane = Pane::List(vec![bob]);
+        let rows = list::ListRows { summaries: vec![bob], ..Default::default() };
+        ui.pane = Pane::List(ListPane { rows, first: 0 });
         assert!(
             screen_text(&ui, TerminalSize { width: 60, height: 6 })
                 .contains("  1  1970-01-01 00:00  bob  2 unread")
         );
-        ui.pane = Pane::List(Vec::new());
+        ui.pane = Pane::List(ListPane::default());
         assert!(
             screen_text(&ui, TerminalSize { width: 60, height: 6 })
                 .contains("no conversations yet")

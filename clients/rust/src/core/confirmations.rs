@@ -1,6 +1,8 @@
 //! Sends this device's delivery and read confirmations to the cluster.
 //!
 //! Confirmations are cumulative, so only the highest is sent, with one in flight per conversation.
+//! For the same reason, a delivery confirmation stops before messages that a node has skipped. Only
+//! a read confirmation passes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +13,7 @@ use proto::frames;
 use super::action::{Completion, Ticket};
 use super::backoff::Jitter;
 use super::limits::CONFIRM_TICKETS_MAX;
-use crate::store::Record;
+use crate::store::{ConversationProgress, Record, SkippedRange};
 use crate::{Cursors, RequestError};
 
 /// Confirms all messages up to `seq` as delivered and, if `read` is set, as read.
@@ -30,6 +32,8 @@ pub(super) struct ConfirmationTracker {
     deadlines: BTreeSet<(Duration, Ticket, ConversationId)>,
     /// Conversations whose cursors have not been passed to the store yet.
     unpersisted: BTreeSet<ConversationId>,
+    /// The same for their skipped ranges.
+    unpersisted_skips: BTreeSet<ConversationId>,
 }
 
 /// The confirmation state of one conversation.
@@ -39,6 +43,7 @@ struct ConfirmState {
     target: Cursors,
     /// The cursors that the cluster has acknowledged.
     confirmed: Cursors,
+    skipped: Option<SkippedRange>,
     in_flight: Option<Confirmation>,
     paused: bool,
     attempts: u32,
@@ -55,11 +60,50 @@ struct Waiter {
 
 impl ConfirmationTracker {
     /// Restores the cursors of a previous run.
-    pub(super) fn restore(&mut self, id: ConversationId, target: Cursors, confirmed: Cursors) {
-        let state = self.conversations.entry(id).or_default();
-        state.target = target;
-        state.confirmed = confirmed;
-        self.dirty.insert(id);
+    pub(super) fn restore(&mut self, stored: &ConversationProgress) {
+        let state = self.conversations.entry(stored.conversation).or_default();
+        state.target = stored.local;
+        state.confirmed = stored.confirmed;
+        state.skipped = stored.skipped;
+        self.dirty.insert(stored.conversation);
+    }
+
+    /// Notes that a node skipped `range`. It is joined with an earlier one, to bound the state.
+    pub(super) fn skip(&mut self, conversation: ConversationId, range: SkippedRange) {
+        let state = self.conversations.entry(conversation).or_default();
+        let after = state.skipped.map_or(range.after, |earlier| earlier.after);
+        state.skipped = Some(SkippedRange { after, ..range });
+        self.unpersisted_skips.insert(conversation);
+    }
+
+    /// Narrows the skipped ranges by the messages of a frame.
+    pub(super) fn on_fetched(&mut self, messages: &[frames::Message]) {
+        let runs = messages.chunk_by(|earlier, later| {
+            earlier.conversation == later.conversation && earlier.seq + 1 == later.seq
+        });
+        for run in runs {
+            if let Ok(conversation) = ConversationId::from_bytes(&run[0].conversation) {
+                self.narrow_skipped(conversation, Seq(run[0].seq), Seq(run[run.len() - 1].seq));
+            }
+        }
+    }
+
+    /// Notes that the messages from `first` to `last` are no longer missing. That counts only if
+    /// they include an end of the skipped range.
+    pub(super) fn narrow_skipped(&mut self, conversation: ConversationId, first: Seq, last: Seq) {
+        let Some(state) = self.conversations.get_mut(&conversation) else { return };
+        let Some(mut range) = state.skipped else { return };
+        let before_first = Seq(first.0.saturating_sub(1));
+        if before_first <= range.after {
+            range.after = range.after.max(last);
+        } else if last >= range.last {
+            range.last = range.last.min(before_first);
+        }
+        let remaining = (range.after < range.last).then_some(range);
+        if std::mem::replace(&mut state.skipped, remaining) != remaining {
+            self.unpersisted_skips.insert(conversation);
+            self.dirty.insert(conversation);
+        }
     }
 
     /// Returns store records for the cursors that changed since the last call.
@@ -71,7 +115,11 @@ impl ConfirmationTracker {
             let confirmed = state.confirmed;
             Some(Record::Cursors { conversation, local: target, confirmed })
         });
-        records.collect()
+        let skips = std::mem::take(&mut self.unpersisted_skips).into_iter().map(|conversation| {
+            let range = self.conversations.get(&conversation).and_then(|state| state.skipped);
+            Record::Skipped { conversation, range }
+        });
+        records.chain(skips).collect()
     }
 
     /// Whether there may be a confirmation to send.
@@ -85,6 +133,7 @@ impl ConfirmationTracker {
         if let Some(state) = self.conversations.get_mut(&conversation) {
             state.target = Cursors::default();
             state.confirmed = Cursors::default();
+            state.skipped = None;
             state.in_flight = None;
         }
     }
@@ -113,6 +162,7 @@ impl ConfirmationTracker {
         state.advance(confirmation);
         self.unpersisted.insert(conversation);
         if let Some((ticket, deadline)) = ticket {
+            let confirmation = state.sendable(confirmation);
             state.waiters.push(Waiter { ticket, deadline, confirmation });
             self.deadlines.insert((deadline, ticket, conversation));
         }
@@ -197,6 +247,8 @@ impl ConfirmationTracker {
                 // Otherwise a node that acknowledges less than was requested would cause endless
                 // retries.
                 cursors.advance(in_flight);
+                let delivered = cursors.delivered;
+                self.narrow_skipped(conversation, Seq(1), delivered);
                 self.dirty.insert(conversation);
                 self.complete_acknowledged(conversation)
             }
@@ -280,13 +332,24 @@ impl ConfirmState {
         self.target.advance(confirmation);
     }
 
+    /// Returns as much of `confirmation` as the cluster may be told.
+    fn sendable(&self, confirmation: Confirmation) -> Confirmation {
+        match self.skipped {
+            Some(skipped) if !confirmation.read => {
+                Confirmation { seq: confirmation.seq.min(skipped.after), read: false }
+            }
+            _ => confirmation,
+        }
+    }
+
     fn next_confirmation(&self) -> Option<Confirmation> {
+        let delivery = self.sendable(Confirmation { seq: self.target.delivered, read: false });
         if self.in_flight.is_some() || self.paused {
             None
         } else if self.target.read > self.confirmed.read {
             Some(Confirmation { seq: self.target.read, read: true })
-        } else if self.target.delivered > self.confirmed.delivered {
-            Some(Confirmation { seq: self.target.delivered, read: false })
+        } else if delivery.seq > self.confirmed.delivered {
+            Some(delivery)
         } else {
             None
         }

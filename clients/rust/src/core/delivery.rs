@@ -51,6 +51,8 @@ struct ReceiveState {
 struct Gap {
     /// The highest seq seen. History is read up to it.
     target: u64,
+    /// History is also read up to the conversation's end, wherever that is.
+    to_end: bool,
     state: FetchState,
     attempts: u32,
 }
@@ -70,11 +72,12 @@ impl DeliveryTracker {
     /// Restores the delivery cursor and the last delivery status of a previous run.
     pub(super) fn restore(&mut self, stored: &ConversationProgress) {
         let delivered = stored.local.delivered;
+        let position = stored.position();
         let status = stored.status;
         let state = self.conversations.entry(stored.conversation).or_default();
         state.unreadable = stored.unreadable.clone();
         // If nothing was processed yet, the node decides where delivery starts.
-        state.received = (delivered.0 > 0).then_some(delivered.0);
+        state.received = (position.0 > 0).then_some(position.0);
         state.last_delivered = delivered.0;
         state.status = (status.0.0, status.1.0);
     }
@@ -91,7 +94,7 @@ impl DeliveryTracker {
         received.unwrap_or(0) < seq.0
     }
 
-    /// Continues a channel after `seq`, without the messages that are missing up to it. The
+    /// Continues after `seq`, without the messages that are missing up to it. The
     /// position moves backwards only if `rewind` is set.
     pub(super) fn start_after(
         &mut self,
@@ -180,9 +183,20 @@ impl DeliveryTracker {
 
     /// Returns the seq up to which messages were received without a gap, or `None` until the node
     /// has shown where delivery starts.
-    #[cfg(feature = "mls")]
     pub(super) fn received(&self, conversation: ConversationId) -> Option<Seq> {
         self.conversations.get(&conversation)?.received.map(Seq)
+    }
+
+    /// Reads the rest of a conversation from history, ahead of the node's backlog. It has a gap
+    /// until then. Returns false if the node has not shown where delivery starts.
+    #[cfg(feature = "mls")]
+    pub(super) fn catch_up(&mut self, conversation: ConversationId) -> bool {
+        let Some(state) = self.conversations.get_mut(&conversation) else { return false };
+        let Some(target) = state.received else { return false };
+        let gap = Gap { target, to_end: true, state: FetchState::Ready, attempts: 0 };
+        state.gap.get_or_insert(gap).to_end = true;
+        self.gaps.insert(conversation);
+        true
     }
 
     pub(super) fn has_gap(&self, conversation: ConversationId) -> bool {
@@ -238,14 +252,18 @@ impl DeliveryTracker {
                 gap.state = FetchState::InFlight;
                 gap.attempts += 1;
                 let id = Bytes::copy_from_slice(conversation.as_bytes());
+                let (consistency, at_least) = match gap.to_end {
+                    true => (Consistency::Linearizable, 0),
+                    false => (Consistency::AtLeast, gap.target),
+                };
                 let request = frames::ReadHistory {
                     tag: 0,
                     of: Some(read_history::Of::Conversation(id)),
                     after: state.received.unwrap_or(0),
                     before: 0,
                     limit: PAGE_MESSAGES,
-                    consistency: Consistency::AtLeast.into(),
-                    at_least: gap.target,
+                    consistency: consistency.into(),
+                    at_least,
                     around: 0,
                 };
                 return Some((*conversation, request));
@@ -273,6 +291,8 @@ impl DeliveryTracker {
             return self.update_gap_index(conversation);
         }
         let before = state.received;
+        let has_more = page.messages.last().is_some_and(|last| last.seq < page.last_seq);
+        gap.to_end &= has_more || page.problem.is_some();
         // Expired messages appear in no page.
         if state.received.is_some_and(|received| received < page.expired) {
             state.skip_to(page.expired, incoming);
@@ -284,7 +304,7 @@ impl DeliveryTracker {
             }
         }
         state.advance(incoming);
-        if state.received.is_none_or(|received| received < gap.target) {
+        if gap.to_end || state.received.is_none_or(|received| received < gap.target) {
             gap.state = match state.received > before {
                 true => FetchState::Ready,
                 false => {
@@ -361,7 +381,7 @@ impl ReceiveState {
         while self.own_seqs.first().is_some_and(|own| *own <= received) {
             self.own_seqs.pop_first();
         }
-        if self.gap.as_ref().is_some_and(|gap| gap.target <= received) {
+        if self.gap.as_ref().is_some_and(|gap| !gap.to_end && gap.target <= received) {
             self.gap = None;
         }
         assert!(self.buffered.first_key_value().is_none_or(|(first, _)| *first > received));
@@ -377,7 +397,7 @@ impl ReceiveState {
             Some(gap) => gap.target = gap.target.max(seq),
             None if can_add_gap => {
                 let state = FetchState::Backoff(now + GAP_GRACE);
-                self.gap = Some(Gap { target: seq, state, attempts: 0 });
+                self.gap = Some(Gap { target: seq, to_end: false, state, attempts: 0 });
             }
             // Too many gaps. The next message will reveal this one again.
             None => {

@@ -12,6 +12,7 @@ use proto::ProblemCode;
 use proto::frame::{SendRequest, SendTarget, ServerFrame};
 use proto::frames::{self, Problem, change_kind, sealed::Content};
 
+use super::delivery::DeliveryTracker;
 use super::{Action, Completion, Core, Ticket};
 use crate::encryption_status::{self, EncryptionStatus};
 use crate::keys::{DeviceIdentity, HandshakeRefusal, KeyRequest, KeyResponse, Keyring, KeysError};
@@ -34,6 +35,8 @@ pub(super) struct EncryptionState {
     /// Whether the connection has delivered its backlog. Keys that are still missing must then be
     /// requested.
     caught_up: bool,
+    /// The conversations that are read to their end ahead of this connection's backlog.
+    read_ahead: BTreeSet<ConversationId>,
     /// When the keys were last polled for work.
     last_polled: Duration,
     /// The local time of the last `Welcome`, and the cluster time that it reported.
@@ -63,13 +66,21 @@ pub(super) fn is_handshake(ticket: Ticket) -> bool {
 }
 
 impl EncryptionState {
-    /// Whether application messages can be sent to the conversation now.
-    pub(super) fn can_send(&self, conversation: ConversationId) -> bool {
-        self.keys.as_ref().is_none_or(|keys| keys.can_send(conversation))
+    /// Whether application messages can be sent to the conversation now. An encrypted one must
+    /// first catch up, because a missed handshake changes who can read the message.
+    pub(super) fn can_send(
+        &self,
+        conversation: ConversationId,
+        delivery: &DeliveryTracker,
+    ) -> bool {
+        let Some(keys) = &self.keys else { return true };
+        let is_current = (self.caught_up || self.read_ahead.contains(&conversation))
+            && !delivery.has_gap(conversation);
+        (is_current || !self.is_encrypted(conversation)) && keys.can_send(conversation)
     }
 
     /// Whether the keys show that the conversation is encrypted.
-    fn is_encrypted(&self, conversation: ConversationId) -> bool {
+    pub(super) fn is_encrypted(&self, conversation: ConversationId) -> bool {
         self.keys.as_ref().and_then(|keys| keys.is_encrypted(conversation)) == Some(true)
     }
 
@@ -88,6 +99,7 @@ impl EncryptionState {
 
     pub(super) fn on_connection_lost(&mut self) {
         self.caught_up = false;
+        self.read_ahead.clear();
     }
 }
 
@@ -168,6 +180,23 @@ impl Core {
         self.incoming.extend(events);
         self.persistence.needs_sync = true;
         self.flush(now);
+    }
+
+    /// Starts reading the encrypted conversations with a waiting message to their end, so that the
+    /// message does not wait for the backlog of all the others.
+    pub(super) fn catch_up_before_sending(&mut self) {
+        let encryption = &mut self.encryption;
+        if encryption.caught_up {
+            return;
+        }
+        for &conversation in self.outbox.awaiting_keys() {
+            if encryption.is_encrypted(conversation)
+                && !encryption.read_ahead.contains(&conversation)
+                && self.delivery.catch_up(conversation)
+            {
+                encryption.read_ahead.insert(conversation);
+            }
+        }
     }
 
     /// Emits an event for each send queue that has started to wait for a verification or an
@@ -321,14 +350,42 @@ impl Core {
             false
         });
         let encryption = &self.encryption;
-        self.outbox.resume_ready(|conversation| encryption.can_send(conversation));
+        self.outbox.resume_ready(|conversation| encryption.can_send(conversation, &self.delivery));
     }
 
     /// Handles the result of a key request.
     pub(crate) fn on_key_response(&mut self, now: Duration, request: u64, response: KeyResponse) {
-        if let Some(request) = self.encryption.requests.remove(&request) {
-            self.with_keys(|keys| keys.handle_response(now, &request, response));
-            self.flush(now);
+        let Some(request) = self.encryption.requests.remove(&request) else { return };
+        let gone = match (&request, &response) {
+            (
+                KeyRequest::FetchGroupInfo(id) | KeyRequest::FetchRoster(id, ..),
+                KeyResponse::Gone(code),
+            ) => Some((*id, *code)),
+            _ => None,
+        };
+        self.with_keys(|keys| keys.handle_response(now, &request, response));
+        if let Some((conversation, code)) = gone {
+            self.refuse_waiting_sends(now, conversation, code);
+        }
+        self.flush(now);
+    }
+
+    /// Fails the messages that wait for the keys of a group that the user no longer has. They would
+    /// never reach a node that could refuse them.
+    fn refuse_waiting_sends(&mut self, now: Duration, id: ConversationId, code: ProblemCode) {
+        let Some(keys) = self.encryption.keys.as_ref().filter(|keys| keys.has_given_up(id)) else {
+            return;
+        };
+        // A direct conversation that does not exist is created by its first message.
+        if matches!(keys.recipient(id), SendTarget::Receiver(_)) {
+            return;
+        }
+        let mut tickets = self.outbox.tickets_of(id);
+        // One that has a ciphertext may already be stored.
+        tickets.retain(|ticket| !is_handshake(*ticket) && !keys.has_ciphertext(id, *ticket));
+        for ticket in tickets {
+            let completion = self.outbox.refuse(ticket, proto::Problem::from_code(code).into());
+            self.finish_send(now, completion);
         }
     }
 

@@ -23,6 +23,7 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
         ServerFrame::ChannelHeads(frame) => {
             frame.heads.iter().map(|head| head.last_seq.max(head.last_change).max(head.read)).max()
         }
+        ServerFrame::Heads(frame) => frame.heads.iter().map(|head| head.last_seq).max(),
         ServerFrame::Changes(frame) => frame.changes.iter().map(|it| it.number.max(it.after)).max(),
         ServerFrame::ChangesConfirmed(confirmed) => Some(confirmed.change),
         ServerFrame::Confirmed(confirmed) => Some(confirmed.delivered.max(confirmed.read)),
@@ -37,7 +38,6 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
         | ServerFrame::Presence(_)
         | ServerFrame::Resume(_)
         | ServerFrame::Left(_)
-        | ServerFrame::Heads(_)
         | ServerFrame::ListChanged(_)
         | ServerFrame::Nodes(_)
         | ServerFrame::Partial(_)

@@ -37,7 +37,7 @@ impl Core {
             resume,
             nodes: self.discover_nodes,
             background: false,
-            heads: false,
+            heads: self.skip_backlog,
         };
         self.write(id, ClientFrame::Hello(hello));
     }
@@ -112,6 +112,11 @@ impl Core {
         }
     }
 
+    fn on_list_changed(&mut self, conversation: &[u8]) {
+        let conversation = ConversationId::from_bytes(conversation).ok();
+        self.incoming.push_back(ClientEvent::ListChanged { conversation });
+    }
+
     /// Handles a frame from a node.
     pub(crate) fn on_frame(&mut self, now: Duration, id: ConnectionId, frame: ServerFrame) {
         let Some(conn) = self.connections.get(id) else { return };
@@ -132,7 +137,13 @@ impl Core {
                 self.pending_caught_up = Some(id);
             }
             ServerFrame::ChannelHeads(frame) => self.on_channel_heads(frame.heads),
+            ServerFrame::Heads(frame) => self.on_backlog_heads(frame.heads),
+            ServerFrame::ListChanged(changed) => self.on_list_changed(&changed.conversation),
             ServerFrame::Status(status) => self.delivery.on_status(&status, &mut self.incoming),
+            // The user has read a conversation on another device.
+            ServerFrame::Confirmed(confirmed) if confirmed.tag == 0 => {
+                self.on_list_changed(&confirmed.conversation);
+            }
             ServerFrame::Confirmed(confirmed) => self.on_confirmed(now, id, confirmed),
             ServerFrame::HistoryPage(page) => self.on_history_page(now, id, page),
             ServerFrame::Changes(changes) => self.on_changes(id, changes),
@@ -154,7 +165,6 @@ impl Core {
                     self.start_history_check();
                 }
             }
-            ServerFrame::Heads(_) | ServerFrame::ListChanged(_) => {}
             ServerFrame::Nodes(nodes) => {
                 self.resolve_addresses(nodes.addresses, AddressSource::NodeList)
             }
@@ -347,6 +357,7 @@ impl Core {
     fn on_deliver(&mut self, now: Duration, deliver: frames::Deliver) {
         self.boundaries.observe(&deliver.messages);
         self.observe_heads(&deliver.messages);
+        self.confirmations.on_fetched(&deliver.messages);
         let mut own = BTreeSet::new();
         for message in deliver.messages {
             own.extend(self.delivery.on_message(now, message, &mut self.incoming));
@@ -467,6 +478,7 @@ impl Core {
         self.fail_over_if_unavailable(now, page.problem.as_ref());
         self.record_expired(&page.conversation, page.expired);
         self.boundaries.observe(&page.messages);
+        self.confirmations.on_fetched(&page.messages);
         match kind {
             RequestKind::CheckHistory(request_id) => {
                 let diverged = self.history_check.on_response(now, request_id, &page);
@@ -554,8 +566,9 @@ impl Core {
     pub(super) fn flush(&mut self, now: Duration) {
         let Some(id) = self.connections.active_id() else { return };
         self.drive_keys(now);
-        while let Some((ticket, request)) =
-            self.outbox.poll_request(|conversation| self.encryption.can_send(conversation))
+        while let Some((ticket, request)) = self
+            .outbox
+            .poll_request(|conversation| self.encryption.can_send(conversation, &self.delivery))
         {
             let Some(mut request) = self.encrypt_request(now, ticket, request) else { continue };
             request.tag = self.track_request(now, id, RequestKind::Send(ticket));
@@ -563,6 +576,7 @@ impl Core {
             self.persistence.needs_sync |= self.persistence.enabled && request.order.is_some();
             self.write(id, ClientFrame::Send(request.into()));
         }
+        self.catch_up_before_sending();
         self.report_paused_queues();
         if self.try_start_confirm_round(now) {
             self.flush_confirmations(now, id);

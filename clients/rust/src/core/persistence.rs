@@ -37,8 +37,18 @@ impl Core {
         self.persistence.enabled = true;
         self.resume_token = state.resume_token;
         self.outbox.restore(state.outbox, &state.conversations);
-        for stored in state.conversations {
-            self.confirmations.restore(stored.conversation, stored.local, stored.confirmed);
+        for mut stored in state.conversations {
+            let conversation = stored.conversation;
+            if !self.skip_backlog
+                && let Some(skipped) = stored.skipped.take()
+            {
+                // This run must see every message, so it goes back to those that were skipped.
+                stored.local.delivered = stored.local.delivered.min(skipped.after);
+                let local = stored.local;
+                self.record(Record::Cursors { conversation, local, confirmed: stored.confirmed });
+                self.record(Record::Skipped { conversation, range: None });
+            }
+            self.confirmations.restore(&stored);
             self.delivery.restore(&stored);
             self.changes.restore(
                 stored.conversation,
@@ -177,6 +187,7 @@ impl Core {
         }
         if let Ok(conversation) = ConversationId::from_bytes(conversation) {
             self.record(Record::Expired { conversation, up_to: Seq(up_to) });
+            self.confirmations.narrow_skipped(conversation, Seq(1), Seq(up_to));
         }
     }
 

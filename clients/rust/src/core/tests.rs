@@ -4,7 +4,10 @@ mod changes;
 mod cluster;
 mod connections;
 mod delivery;
+mod heads;
 mod hostile_node;
+#[cfg(feature = "mls")]
+mod keys;
 mod outbox;
 mod persistence;
 mod properties;

@@ -2,17 +2,17 @@
 //! other devices' entries at growing intervals.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use proto::frames;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::KeyBackupError;
+use crate::client::WeakClient;
 use crate::store::index::initial_mark;
 use crate::store::{KeyBackupMark, Record};
-use crate::task::Command;
 use crate::{Client, RequestError};
 
 /// Changes within this delay share one request.
@@ -77,23 +77,11 @@ impl KeyBackupSignals {
 
 /// Starts the task. It ends with the client's task, and keeps that alive only during a round.
 pub(crate) fn spawn_worker(client: &Client) {
-    let commands = client.commands.downgrade();
-    let mut credentials = client.watch_credentials();
-    let mut detached = client.clone();
-    detached.commands = mpsc::channel(1).0;
-    tokio::spawn(async move {
-        // The channel closes when the client's task ends.
-        let stopped = async move { while credentials.changed().await.is_ok() {} };
-        tokio::select! {
-            () = Box::pin(run(detached, commands)) => {}
-            () = stopped => {}
-        }
-    });
+    let signals = client.backup.clone();
+    client.spawn_background(|client| run(client, signals));
 }
 
-/// `detached` is a handle without a channel to the client's task.
-async fn run(detached: Client, commands: mpsc::WeakSender<Command>) {
-    let signals = &detached.backup;
+async fn run(client: WeakClient, signals: Arc<KeyBackupSignals>) {
     let mut download_at = Instant::now();
     let mut interval = INTERVAL_MIN;
     let mut retry_delay = INTERVAL_MIN;
@@ -105,9 +93,7 @@ async fn run(detached: Client, commands: mpsc::WeakSender<Command>) {
         }
         let download = download_at <= Instant::now();
         let result = {
-            let Some(commands) = commands.upgrade() else { return };
-            let mut client = detached.clone();
-            client.commands = commands;
+            let Some(client) = client.upgrade() else { return };
             client.sync_backup(download).await
         };
         *signals.error() = result.clone().err();

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chat::{ConversationId, UserId};
+use proto::ProblemCode;
 use proto::frame::SendTarget;
 
 use super::device::{claimed_identity, parse_key_package};
@@ -75,7 +76,9 @@ pub(crate) enum KeyResponse {
         /// Each key package with the device that published it.
         packages: Vec<(DeviceIdentity, Vec<u8>)>,
     },
-    /// The cluster definitely refused the request.
+    /// The conversation does not exist, or this user is not a member, as the code says.
+    Gone(ProblemCode),
+    /// The cluster definitely refused the request for another reason.
     Refused,
     /// The request failed temporarily.
     Unavailable,
@@ -255,6 +258,10 @@ impl Keyring {
                 self.group_mut(*id)?.set_recipient(&recipient);
                 self.handle_roster(now, *id, selection, &members, &packages)
             }
+            // It may not exist yet, which leaves the first message to create it or be refused.
+            (KeyRequest::FetchGroupInfo(_), KeyResponse::Gone(ProblemCode::NoSuchConversation)) => {
+                self.handle_group_info(now, *id, KeyResponse::NotEncrypted)
+            }
             (_, response) => self.handle_group_info(now, *id, response),
         };
         if self.groups.get(id).is_some_and(|state| state.has_pending_handshake()) {
@@ -304,9 +311,8 @@ impl Keyring {
         let device = &self.device;
         match (response, state.membership()) {
             // The conversation is known to be encrypted, so this user has lost access to it.
-            (KeyResponse::NotEncrypted, MembershipState::NotJoined) | (KeyResponse::Refused, _) => {
-                work.give_up(now)
-            }
+            (KeyResponse::NotEncrypted, MembershipState::NotJoined)
+            | (KeyResponse::Refused | KeyResponse::Gone(_), _) => work.give_up(now),
             (KeyResponse::NotEncrypted, _) => state.set_encrypted(false),
             (KeyResponse::Encrypted { .. }, MembershipState::Joined) => {}
             (KeyResponse::Encrypted { .. }, _)

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api_types::conversations::ConversationPage;
+use api_types::conversations::Conversation;
 use api_types::encryption::{EncryptionState, KeyPackageList};
 use api_types::groups::Group;
 use api_types::key_backup::KeyBackupPage;
-use api_types::scalars;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -16,12 +15,11 @@ use transport::http::Method;
 
 use super::response::invalid_response;
 use super::{RestClient, RestRequest, encode_segment};
+use crate::conversation_list::is_gone;
+use crate::encryption::listed_recipient;
 use crate::key_backup::{ENTRIES_PATH, identity_entry_id};
 use crate::keys::{DeviceIdentity, DeviceList, KeyRequest, KeyResponse, PackageSelection};
 use crate::{Credentials, RestError, entropy};
-
-/// Pages of the conversation list to search for a conversation's recipient: 5,000 conversations.
-const PAGES_MAX: usize = 50;
 
 impl RestClient {
     /// Executes a key request. Errors are mapped to a refused or unavailable response.
@@ -46,7 +44,10 @@ impl RestClient {
             // The connection also detects the expired token and refreshes it, so a retry can
             // succeed.
             Err(error) if error.ends_session() => KeyResponse::Unavailable,
-            Err(RestError::Refused { status: 400..=499, .. }) => KeyResponse::Refused,
+            Err(RestError::Refused { status: 400..=499, problem }) => match problem.known_code() {
+                Some(code) if is_gone(code) => KeyResponse::Gone(code),
+                _ => KeyResponse::Refused,
+            },
             Err(_) => KeyResponse::Unavailable,
         }
     }
@@ -70,8 +71,8 @@ impl RestClient {
     ) -> Result<KeyResponse, RestError> {
         let path = format!("/v1/conversations/{id}/encryption");
         match self.fetch_json::<EncryptionState>(&credentials.access_token, &path).await {
-            // The conversation is not encrypted or does not exist yet, or the cluster does not
-            // support encryption.
+            Err(error) if error.code().is_some_and(is_gone) => Err(error),
+            // The conversation is not encrypted, or the cluster does not support encryption.
             Err(RestError::Refused { status: 404, .. }) => Ok(KeyResponse::NotEncrypted),
             Err(error) => Err(error),
             Ok(state) => Ok(KeyResponse::Encrypted {
@@ -157,39 +158,16 @@ impl RestClient {
         members.map(|member| UserId::parse(&member.user_id).map_err(invalid_response)).collect()
     }
 
-    /// Finds the user or group of a conversation in the user's conversation list. Returns the bare
-    /// id if it is not found.
+    /// Returns the user or group of a conversation, from its entry in the user's list.
     async fn resolve_recipient(
         &self,
         credentials: &Credentials,
         id: ConversationId,
     ) -> Result<SendTarget, RestError> {
-        let mut after = String::new();
-        for _ in 0..PAGES_MAX {
-            let path = format!("/v1/conversations?limit=100{after}");
-            let page: ConversationPage = self.fetch_json(&credentials.access_token, &path).await?;
-            let wanted = scalars::ConversationId::from(id);
-            let listed = page
-                .conversations
-                .iter()
-                .map(|it| (&it.conversation_id, &it.user_id, &it.group_id));
-            let unavailable =
-                page.unavailable.iter().map(|it| (&it.conversation_id, &it.user_id, &it.group_id));
-            let found = listed.chain(unavailable).find(|entry| *entry.0 == wanted);
-            if let Some((_, user_id, group_id)) = found {
-                let recipient = match group_id {
-                    Some(group) => GroupId::parse(group).map(SendTarget::Group),
-                    None => UserId::parse(user_id.as_deref().unwrap_or_default())
-                        .map(SendTarget::Receiver),
-                };
-                return recipient.map_err(invalid_response);
-            }
-            match page.next_after {
-                Some(next) => after = format!("&after={}", encode_segment(&next)),
-                None => break,
-            }
-        }
-        Ok(SendTarget::Conversation(id))
+        let path = format!("/v1/conversations/{id}");
+        let entry: Conversation = self.fetch_json(&credentials.access_token, &path).await?;
+        let to = listed_recipient(entry.user_id.as_deref(), entry.group_id.as_deref());
+        Ok(to.map_or(SendTarget::Conversation(id), SendTarget::from))
     }
 }
 

@@ -122,8 +122,8 @@ impl Store for MemoryStore {
             range.rev().take(limit).map(|(_, stored)| stored.clone()).collect();
         messages.reverse();
         let progress = state.progress.get(&conversation);
-        let delivered = progress.map_or(Seq(0), |progress| progress.local.delivered);
-        Ok(StoredPage { complete: super::is_complete(&messages, before, delivered), messages })
+        let position = progress.map_or(Seq(0), ConversationProgress::position);
+        Ok(StoredPage { complete: super::is_complete(&messages, before, position), messages })
     }
 
     fn relations(
@@ -245,6 +245,7 @@ impl MemoryState {
             }
             Record::OrderCounter { conversation, .. }
             | Record::Cursors { conversation, .. }
+            | Record::Skipped { conversation, .. }
             | Record::ChangeCursor { conversation, .. }
             | Record::DeliveryStatus { conversation, .. } => {
                 super::apply_progress_record(self.progress_mut(*conversation), record);

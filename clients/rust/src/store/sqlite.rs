@@ -150,6 +150,7 @@ impl SqliteStore {
                 .map_err(store_error)?;
         }
         transaction.execute_batch(include_str!("sqlite/early_changes.sql")).map_err(store_error)?;
+        transaction.execute_batch(include_str!("sqlite/skipped.sql")).map_err(store_error)?;
         transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;
         // A new file is durable only after its directory has been fsynced.
@@ -230,8 +231,8 @@ impl Store for SqliteStore {
         limit: usize,
     ) -> Result<StoredPage, StoreError> {
         let messages = read::history(&self.connection, conversation, before, limit)?;
-        let delivered = read::delivery_cursor(&self.connection, conversation)?;
-        Ok(StoredPage { complete: super::is_complete(&messages, before, delivered), messages })
+        let position = read::position(&self.connection, conversation)?;
+        Ok(StoredPage { complete: super::is_complete(&messages, before, position), messages })
     }
 
     fn relations(

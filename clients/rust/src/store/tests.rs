@@ -100,6 +100,23 @@ fn history(store: &mut dyn Store) -> StoredPage {
 }
 
 #[test]
+fn skipped_range_persists_and_makes_the_newest_page_incomplete() {
+    for_each_store(|store| {
+        let conversation = direct_with("ben");
+        let range = Some(SkippedRange { after: Seq(1), last: Seq(900) });
+        let cleared = Record::Skipped { conversation, range: None };
+        for ending in [cleared, Record::ResetConversation(conversation)] {
+            commit_durably(store, &[message_record(1), Record::Skipped { conversation, range }]);
+            assert_eq!(store.load(&anna()).expect("loads").conversations[0].skipped, range);
+            assert!(!history(store).complete);
+            commit_durably(store, &[ending]);
+            assert_eq!(store.load(&anna()).expect("loads").conversations[0].skipped, None);
+            assert!(history(store).complete);
+        }
+    });
+}
+
+#[test]
 fn outbox_persists_with_order_numbers_until_sent_or_refused() {
     for_each_store(|store| {
         let conversation = direct_with("ben");
@@ -380,6 +397,7 @@ fn cursors_resume_token_and_nodes_are_restored_by_load() {
         );
         let stored = store.load(&anna()).expect("permitted");
         let expected = ConversationProgress {
+            skipped: None,
             local,
             confirmed,
             changes_local: 3,

@@ -346,7 +346,7 @@ async fn channel_member_pages_back_and_cannot_post_and_nobody_can_encrypt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_device_joins_on_listing_conversations_and_reads_the_next_message() {
+async fn new_device_joins_an_unlisted_conversation_and_reads_the_next_message() {
     let cluster = Cluster::builder().nodes(1).start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let anna = cluster.create_user(1, "roll-anna").await;
@@ -368,7 +368,6 @@ async fn new_device_joins_on_listing_conversations_and_reads_the_next_message() 
     ben_device.wait_for_text("before the tablet").await;
 
     let mut tablet = open(&ben.new_device("tablet").await, "tablet.db");
-    tablet.client.conversations(100).await.expect("listed");
     // No message is sent and no other device adds the tablet, so it must join by itself.
     anna_device.wait_for_handshake_from("roll-ben").await;
     anna_device.send_text(to, "welcome, tablet").await;
@@ -528,7 +527,6 @@ async fn new_device_is_announced_pauses_sending_and_does_not_read_what_it_cannot
     client.verify(&ben_id, &number).await.expect("current");
 
     let mut tablet = open(&ben.new_device("tablet").await, "tablet.db");
-    tablet.client.conversations(100).await.expect("listed");
     anna_device.wait_for_event(|event| matches!(event, ClientEvent::NewDevices { .. })).await;
     let stored = client.stored_history(early.conversation, None, 100).await.expect("stored");
     let announced: Vec<NewDevice> =

@@ -7,6 +7,7 @@ use chat::{ConversationId, Seq, Timestamp};
 use proto::frame::{SendRequest, SendTarget, ServerFrame};
 use proto::frames::{HistoryPage, Problem};
 
+use super::delivery::DeliveryTracker;
 use super::{Completion, Core, Ticket};
 use crate::store::Record;
 use crate::{SendReceipt, encryption_status};
@@ -19,8 +20,12 @@ pub(super) fn is_handshake(_: Ticket) -> bool {
 }
 
 impl EncryptionState {
-    pub(super) fn can_send(&self, _: ConversationId) -> bool {
+    pub(super) fn can_send(&self, _: ConversationId, _: &DeliveryTracker) -> bool {
         true
+    }
+
+    pub(super) fn is_encrypted(&self, _: ConversationId) -> bool {
+        false
     }
 
     pub(super) fn on_incoming_popped(&mut self) {}
@@ -48,6 +53,8 @@ impl Core {
     pub(super) fn discard_keys(&mut self, _: ConversationId) {}
 
     pub(super) fn drive_keys(&mut self, _: Duration) {}
+
+    pub(super) fn catch_up_before_sending(&mut self) {}
 
     pub(super) fn report_paused_queues(&mut self) {}
 

@@ -39,6 +39,12 @@ impl Outbox {
         &self.awaiting_keys
     }
 
+    /// Returns the tickets of a conversation's messages, in send order.
+    pub(in crate::core) fn tickets_of(&self, conversation: ConversationId) -> Vec<Ticket> {
+        let sends = self.queues.get(&conversation).into_iter().flat_map(|queue| &queue.sends);
+        sends.map(|send| send.ticket).collect()
+    }
+
     /// Returns the target of each queued edit or reaction.
     pub(in crate::core) fn relation_targets(&self) -> &BTreeMap<Ticket, CanonicalId> {
         &self.relation_targets

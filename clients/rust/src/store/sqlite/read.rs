@@ -13,8 +13,8 @@ use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
 use super::store_error;
 use crate::Cursors;
 use crate::store::{
-    ChainHead, ConversationProgress, KeyBackupMark, OutboxMessage, RefusedMessage, StoreError,
-    StoreOwner, StoredConversation, StoredSecret, StoredState,
+    ChainHead, ConversationProgress, KeyBackupMark, OutboxMessage, RefusedMessage, SkippedRange,
+    StoreError, StoreOwner, StoredConversation, StoredSecret, StoredState,
 };
 
 pub(super) fn owner(connection: &Connection) -> Result<Option<StoreOwner>, StoreError> {
@@ -74,11 +74,17 @@ fn secrets(connection: &Connection) -> Result<Vec<StoredSecret>, StoreError> {
 pub(super) fn progress(connection: &Connection) -> Result<Vec<ConversationProgress>, StoreError> {
     let sql = "SELECT conversation, next_order, delivered, read, delivered_confirmed,
                read_confirmed, changes, changes_confirmed, status_delivered, status_read,
-               highest_order, status_unreadable FROM lane";
+               highest_order, status_unreadable, after_seq, last_seq
+               FROM lane LEFT JOIN skipped USING (conversation)";
     query_rows(connection, sql, [], |row| {
         let seq = |column: usize| row.get(column).map(Seq);
         let unreadable: String = row.get(11).map_err(store_error)?;
+        let after: Option<u64> = row.get(12).map_err(store_error)?;
+        let last: Option<u64> = row.get(13).map_err(store_error)?;
         Ok(ConversationProgress {
+            skipped: after
+                .zip(last)
+                .map(|(after, last)| SkippedRange { after: Seq(after), last: Seq(last) }),
             unreadable: proto::json::from_str(&unreadable).map_err(|e| corrupt("status", e))?,
             conversation: decode_conversation_id(row, 0)?,
             next_order: row.get(1).map_err(store_error)?,
@@ -98,11 +104,13 @@ pub(super) fn progress(connection: &Connection) -> Result<Vec<ConversationProgre
     })
 }
 
-pub(super) fn delivery_cursor(
+/// Returns a conversation's [`ConversationProgress::position`].
+pub(super) fn position(
     connection: &Connection,
     conversation: ConversationId,
 ) -> Result<Seq, StoreError> {
-    let sql = "SELECT delivered FROM lane WHERE conversation = ?1";
+    let sql = "SELECT max(delivered, ifnull(last_seq, 0))
+               FROM lane LEFT JOIN skipped USING (conversation) WHERE conversation = ?1";
     let seq = |row: &Row<'_>| row.get(0).map(Seq).map_err(store_error);
     Ok(query_rows(connection, sql, [conversation.as_bytes()], seq)?.pop().unwrap_or_default())
 }

@@ -169,6 +169,15 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
             let row = params![id, to.delivered.0, to.read.0, from.delivered.0, from.read.0];
             execute(connection, sql, row)
         }
+        Record::Skipped { conversation, range: Some(range) } => {
+            ensure_progress_row(connection, *conversation)?;
+            let sql = "INSERT OR REPLACE INTO skipped VALUES (?1, ?2, ?3)";
+            execute(connection, sql, params![conversation.as_bytes(), range.after.0, range.last.0])
+        }
+        Record::Skipped { conversation, range: None } => {
+            let sql = "DELETE FROM skipped WHERE conversation = ?1";
+            execute(connection, sql, [conversation.as_bytes()])
+        }
         Record::ChangeCursor { conversation, local, confirmed } => {
             ensure_progress_row(connection, *conversation)?;
             let sql =

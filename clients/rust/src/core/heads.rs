@@ -1,8 +1,11 @@
-//! Channels: groups without delivery cursors, in which a node sends nothing that the device missed.
+//! Heads, after which delivery starts or continues without the messages before them.
 //!
-//! Instead the node announces a head, after which live delivery starts. The core moves its
-//! positions there without reading the messages in between, and tells the application, which pages
-//! back as far as it needs. Only read markers are confirmed to the cluster.
+//! The core moves its position to a head and tells the application, which pages back as far as it
+//! needs. A node announces heads in two cases:
+//!
+//! - In a channel, always. A channel has no delivery cursors, so only read markers are confirmed.
+//! - In place of a long backlog, if the client asks for that. The device's cursor stays before the
+//!   skipped messages until they are fetched or marked as read.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +13,7 @@ use chat::{ConversationId, GroupId, Seq};
 use proto::frames;
 
 use super::Core;
+use crate::store::SkippedRange;
 use crate::{ChannelHead, ClientEvent, Cursors, SendReceipt};
 
 /// The conversations that nodes have announced as channels in this run.
@@ -33,6 +37,23 @@ impl ChannelSet {
 }
 
 impl Core {
+    pub(super) fn on_backlog_heads(&mut self, heads: Vec<frames::Head>) {
+        for head in heads {
+            let Ok(conversation) = ConversationId::from_bytes(&head.conversation) else { continue };
+            let last_seq = Seq(head.last_seq);
+            // If a node skips messages that must arrive in order, the next one reveals a gap, which
+            // is filled from history.
+            let may_skip = self.skip_backlog && !self.encryption.is_encrypted(conversation);
+            if !may_skip || !self.delivery.is_behind(conversation, last_seq) {
+                continue;
+            }
+            let after = self.delivery.received(conversation).unwrap_or_default();
+            self.confirmations.skip(conversation, SkippedRange { after, last: last_seq });
+            self.incoming.push_back(ClientEvent::MessagesSkipped { conversation, last_seq });
+            self.delivery.start_after(conversation, last_seq, false, &mut self.incoming);
+        }
+    }
+
     pub(super) fn on_channel_heads(&mut self, heads: Vec<frames::ChannelHead>) {
         for head in heads {
             self.on_channel_head(&head);

@@ -1,0 +1,52 @@
+//! Tests of messages that wait for a conversation's keys.
+
+use chat::GroupId;
+
+use super::*;
+use crate::keys::{DeviceIdentity, KeyRequest, KeyResponse, Keyring};
+
+fn connect_with_keys() -> (Harness, ConnectionId) {
+    let (mut harness, conn) = Harness::connected(1);
+    let device = DeviceIdentity { user: alice().user, device: alice().device };
+    harness.core.install_keys(Keyring::restore(device, []).expect("new keys"));
+    (harness, conn)
+}
+
+#[test]
+fn message_that_waits_for_the_keys_of_a_gone_group_fails() {
+    for code in [ProblemCode::NotAMember, ProblemCode::NoSuchConversation] {
+        let (mut harness, conn) = connect_with_keys();
+        harness.receive(conn, ServerFrame::CaughtUp(frames::CaughtUp {}));
+        let team = GroupId::parse("team").expect("valid");
+        let id = ConversationId::group(&team);
+        harness.core.keys_mut().expect("keys").mark_encrypted(id).expect("marked");
+        let request = SendRequest { to: SendTarget::Group(team), ..to_bob("a") };
+        harness.core.send(harness.now, 1, id, request);
+        let asked = std::iter::from_fn(|| harness.core.poll_action()).find_map(|it| match it {
+            Action::RequestKeys(request, KeyRequest::FetchGroupInfo(_)) => Some(request),
+            _ => None,
+        });
+        harness.core.on_key_response(harness.now, asked.expect("asked"), KeyResponse::Gone(code));
+        harness.drain_actions();
+        assert_eq!(harness.sent[&1].clone().expect_err("refused").code(), Some(code));
+    }
+}
+
+#[test]
+fn encrypted_conversation_with_a_waiting_message_is_read_ahead_of_the_backlog() {
+    let (mut harness, conn) = connect_with_keys();
+    harness.receive(conn, deliver(&[1]));
+    harness.core.keys_mut().expect("keys").mark_encrypted(with_bob()).expect("marked");
+    harness.send("a");
+    for seq in [2, 3] {
+        let ClientFrame::ReadHistory(read) = harness.next_frame(conn) else { panic!("a read") };
+        assert_eq!(read.after, seq - 1);
+        assert!(harness.core.delivery.has_gap(with_bob()));
+        let messages = vec![message(seq)];
+        let page =
+            frames::HistoryPage { tag: read.tag, messages, last_seq: 3, ..Default::default() };
+        harness.receive(conn, ServerFrame::HistoryPage(page));
+    }
+    assert_eq!(harness.received(), [1, 2, 3]);
+    assert!(!harness.core.delivery.has_gap(with_bob()));
+}

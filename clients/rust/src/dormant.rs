@@ -1,0 +1,92 @@
+//! Joins the MLS groups of the encrypted conversations that the application never lists.
+//!
+//! A device can read only what is encrypted after it has joined. So a new device scans the whole
+//! conversation list once, in the background and most recent first, and resumes after a restart.
+//! It needs no second scan: a conversation that gets a message or a handshake later delivers that
+//! to the device, which then joins.
+
+use std::time::Duration;
+
+use api_types::conversations::ConversationPage;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::client::WeakClient;
+use crate::conversation_list::page_path;
+use crate::encryption::listed_recipient;
+use crate::{ConversationFilter, Recipient, RestError};
+
+/// The pause before each page and after each join. It leaves the connection and most of the user's
+/// rate limits to the application.
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
+/// The delay after a page could not be read. It doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The most entries that a node returns at once.
+const PAGE_SIZE: u32 = 100;
+
+/// The progress of the scan, which is stored with the device's keys.
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+pub(crate) struct ListScan {
+    /// The cursor of the next page, unless that is the first.
+    after: Option<String>,
+    is_finished: bool,
+}
+
+/// Scans the rest of the list.
+pub(crate) async fn join_all(client: WeakClient) {
+    // `None` only means that the client has stopped.
+    let _ = scan_list(&client).await;
+}
+
+async fn scan_list(client: &WeakClient) -> Option<()> {
+    let mut scan = client.upgrade()?.with_keys(|keys| keys.list_scan()).await.ok()??;
+    let mut retry_delay = RETRY_DELAY_MIN;
+    while !scan.is_finished {
+        sleep(STEP_INTERVAL).await;
+        let path = page_path(ConversationFilter::default(), scan.after.as_deref(), PAGE_SIZE);
+        let result = client.upgrade()?.fetch_json::<ConversationPage>(&path).await;
+        let page = match result {
+            Ok(page) if page.unavailable.is_empty() && !page.incomplete => page,
+            incomplete => {
+                match incomplete {
+                    // Which of the unavailable conversations are encrypted shows only later.
+                    Ok(page) => join_page(client, &page).await?,
+                    // The cursor is from another version of the cluster.
+                    Err(RestError::Refused { status: 400, .. }) => scan.after = None,
+                    Err(error) => tracing::debug!(%error, "cannot list conversations to join"),
+                }
+                sleep(retry_delay).await;
+                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                continue;
+            }
+        };
+        retry_delay = RETRY_DELAY_MIN;
+        join_page(client, &page).await?;
+        scan = ListScan { is_finished: page.next_after.is_none(), after: page.next_after };
+        // The keys remember the conversations that they have yet to join.
+        let progress = scan.clone();
+        client.upgrade()?.with_keys(move |keys| keys.set_list_scan(&progress)).await.ok()?;
+    }
+    Some(())
+}
+
+async fn join_page(client: &WeakClient, page: &ConversationPage) -> Option<()> {
+    for entry in page.conversations.iter().filter(|entry| entry.encrypted) {
+        if let Some(to) = listed_recipient(entry.user_id.as_deref(), entry.group_id.as_deref())
+            && start_joining(client, to).await?
+        {
+            sleep(STEP_INTERVAL).await;
+        }
+    }
+    Some(())
+}
+
+/// Starts joining a conversation's MLS group. Returns false if the keys had already dealt with it.
+async fn start_joining(client: &WeakClient, to: Recipient) -> Option<bool> {
+    let client = client.upgrade()?;
+    if client.is_known_encrypted(to.conversation(client.user())).await {
+        return Some(false);
+    }
+    client.is_encrypted(&to).await.ok().map(|_| true)
+}
