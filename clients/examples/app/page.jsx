@@ -30,7 +30,7 @@ function App({ userId, people, chatUrl }) {
 function Chat({ people }) {
   const client = useClient()
   const { status } = useConnection()
-  const { conversations } = useConversations()
+  const { conversations } = useConversations({ unread: true })
   const [selected, select] = useState(people[0])
   const unread = (id) => conversations.find(({ peer }) => peer.name === id)?.unread
 

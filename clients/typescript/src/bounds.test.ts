@@ -4,7 +4,6 @@ import { expect, test, vi } from 'vitest'
 import { fetchResponse, readJson } from './http.js'
 import { deriveConversationId, direct } from './ids.js'
 import { newConversation, type Change, type Message } from './records.js'
-import { RestClient } from './rest.js'
 import { memoryStorage } from './storage/memory.js'
 import { Store } from './store.js'
 import { keyOf } from './tables.js'
@@ -108,18 +107,6 @@ test('a timeline has only the newest changes', async () => {
     '1',
   )
   expect((await store.window(conversation, Infinity, () => 50)).changes[0]?.number).toBe(201)
-})
-
-test('a conversation list without an end takes a bounded number of requests', async () => {
-  let requests = 0
-  const fetch = async () => Response.json({ conversations: [], next_after: String(++requests) })
-  const rest = new RestClient('https://node.test', await signedIn(), {
-    network: { fetch },
-    exclusively: (body) => body(),
-    onSessionChanged() {},
-  })
-  expect(await rest.conversations('alice')).toMatchObject({ complete: false })
-  expect(requests).toBe(110)
 })
 
 test('a response without an end fails', async () => {

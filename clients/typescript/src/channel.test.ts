@@ -97,7 +97,7 @@ class Device {
 
   head(last: number, lastChange = 0, read = 0): Promise<void> {
     return this.receive({
-      type: 'channelHeads',
+      type: 'heads',
       heads: [{ conversation: ID, group: 'news', last, lastChange, read }],
     })
   }
@@ -205,7 +205,7 @@ describe('heads', () => {
 
   test('a timeline loads the newest page, pages back, and fills a gap', async () => {
     const device = await new Device().connect(120)
-    await device.store.mergeList([listed({ last: 120 })], true, 0)
+    await device.store.mergeList([listed({ last: 120 })])
     const log = messages(1, 120)
     const view = openTimeline(device, log)
     expect((await view.load()).messages.map(({ seq }) => seq)).toEqual(range(71, 120))
@@ -266,11 +266,11 @@ describe('heads', () => {
   test('the preview follows changes, and an older list does not undo them', async () => {
     const device = await new Device().connect(2)
     const list = [listed({ last: 2, lastMessage: message(2) })]
-    await device.store.mergeList(list, true, 0)
+    await device.store.mergeList(list)
     await device.change(1, { kind: 'deleted', seq: 2 })
     expect((await device.row()).lastMessage).toMatchObject({ deleted: true })
     await device.head(2, 2)
-    await device.store.mergeList(list, true, 0)
+    await device.store.mergeList(list)
     expect([await device.texts(), (await device.row()).lastMessage]).toEqual([[], undefined])
   })
 
@@ -278,9 +278,9 @@ describe('heads', () => {
     const device = new Device()
     device.now = 1_000_000
     await device.connect(0)
-    await device.store.mergeList([], true, device.now + 1_000)
+    await device.store.mergeList([], { absent: { id: ID, at: device.now + 1_000 } })
     expect((await device.row()).left).toBe(false)
-    await device.store.mergeList([], true, device.now + 100_000)
+    await device.store.mergeList([], { absent: { id: ID, at: device.now + 100_000 } })
     expect((await device.row()).left).toBe(true)
   })
 
@@ -450,21 +450,26 @@ describe('the client', () => {
       expiredUpTo: 0,
     }
     const batches: number[] = []
-    let isLinked = false
+    let lookups = 0
     vi.stubGlobal('fetch', async (url: string, { body }: RequestInit) => {
       const { pathname } = new URL(url)
       if (pathname === '/v1/conversations')
-        return Response.json({ conversations: isLinked ? [entry] : [], next_after: null })
+        return Response.json({ conversations: [], next_after: null })
+      if (pathname === `/v1/conversations/${ID}`) {
+        lookups += 1
+        return lookups > 2
+          ? Response.json(entry)
+          : Response.json({ code: 'not_a_member' }, { status: 403 })
+      }
       if (pathname === '/v1/groups/news/members')
         return Response.json({ added: batches.push(JSON.parse(body as string).members.length) })
       if (pathname !== '/v1/groups/news')
         return Response.json({ code: 'not_found' }, { status: 404 })
-      isLinked = true
       return Response.json({
         kind: 'channel',
         name: 'News',
         role: 'admin',
-        memberCount: 2,
+        memberCount: 3,
         members: [],
       })
     })
@@ -481,6 +486,7 @@ describe('the client', () => {
     client.on('error', (error) => errors.push(error))
     const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 30_000 })
     await client.conversations.load()
+    push({ case: 'caughtUp', value: {} })
     push({
       case: 'channelHeads',
       value: { heads: [{ conversation: fromHex(ID), group: 'news', lastSeq: 4n }] },

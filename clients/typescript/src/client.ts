@@ -32,6 +32,9 @@ import {
 } from './ids.js'
 import { Invitations } from './invitations.js'
 import { toJson } from './json.js'
+import { markAllRead } from './list/mark-all-read.js'
+import { isCurrent } from './list/state.js'
+import { conversationWindow, unreadTotal } from './list/views.js'
 import { checkMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { LiveQuery, shareUnchanged } from './observable.js'
@@ -41,7 +44,9 @@ import { PushSubscriber, type PushWorker } from './push-subscription.js'
 import {
   newConversation,
   parseCustom,
+  type Conversation,
   type CustomData,
+  type ListFlags,
   type Message,
   type MessageOpKind,
 } from './records.js'
@@ -50,17 +55,18 @@ import { requireWebCrypto, throwIfAborted } from './runtime.js'
 import { search } from './search.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
 import { memoryStorage } from './storage/memory.js'
-import { Store, type ListFlag, type Session, type StoreUpdate } from './store.js'
+import { Store, type Session, type StoreUpdate } from './store.js'
 import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
 import { thread } from './thread.js'
-import { conversationList, timeline, type ViewSource } from './timeline.js'
+import { timeline, type ViewSource } from './timeline.js'
 import type {
   BanPage,
   BlockList,
   ClientEvents,
   ClientOptions,
   ConnectionState,
-  ConversationList,
+  ConversationFilter,
+  ConversationWindow,
   Device,
   Group,
   Loadable,
@@ -83,6 +89,7 @@ import type {
   Thread,
   ThreadPage,
   ThreadPageOptions,
+  UnreadSnapshot,
   UnreadTotal,
 } from './types.js'
 import { Verifier } from './verification/verifier.js'
@@ -118,6 +125,9 @@ export class Client {
   readonly #push: PushSubscriber
   readonly #source: ViewSource
   readonly #profileCache: ProfileCache
+  readonly #skipsBacklog: boolean
+  /** The entries that calls of this tab are fetching. */
+  readonly #entryFetches = new Map<ConversationId, Promise<boolean>>()
   readonly #activity = new Activity(
     (event) => {
       this.#emit('typing', event)
@@ -142,8 +152,10 @@ export class Client {
   #isOpen = false
   #closing: Promise<void> | undefined
 
-  /** The conversation list and the outbox. */
-  readonly conversations: Loadable<ConversationList>
+  /** The top of the conversation list, and the outbox. See also `conversationList` and `conversation`. */
+  readonly conversations: ConversationWindow
+  /** The unread totals of all conversations, for a badge. They follow changes within about a second, and stay as they are while offline. */
+  readonly unread: Loadable<UnreadSnapshot>
   /** The blocked users, as this device knows them. `blockedUsers` picks up the changes of other devices. */
   readonly blocks: Loadable<BlockList>
   readonly invitations: Invitations
@@ -158,7 +170,8 @@ export class Client {
     getSnapshot: () => this.#connection,
   }
 
-  private constructor({ url, ca, userId, token, storage }: ClientOptions) {
+  private constructor({ url, ca, userId, token, storage, skipBacklog }: ClientOptions) {
+    this.#skipsBacklog = skipBacklog ?? typeof document !== 'undefined'
     const origin = parseOrigin(url)
     if (token !== undefined || userId !== undefined) {
       if (typeof token !== 'function')
@@ -200,11 +213,12 @@ export class Client {
       listThread: (conversation, seq, after) => this.listThread({ conversation, seq }, { after }),
       report: (error) => this.#report(error),
     }
-    this.conversations = conversationList(this.#source)
+    this.conversations = conversationWindow(this.#source, {})
+    this.unread = unreadTotal(this.#source)
     this.#profileCache = new ProfileCache({
       store: this.#store.profiles,
       me: () => (this.#closing ? undefined : this.userId),
-      fetch: (user) => this.getUser(user),
+      fetch: (users) => this.#rest.users(users),
       report: this.#source.report,
     })
     this.profiles = new Profiles({
@@ -217,7 +231,9 @@ export class Client {
     this.blocks = new LiveQuery<BlockList>(this.#source, { users: [], loading: true }, async () => {
       return { users: await this.#store.list('blocked'), loading: false }
     })
-    this.invitations = new Invitations(this.#rest, this.#store, () => this.#syncList())
+    this.invitations = new Invitations(this.#rest, this.#store, (groupId) =>
+      this.#fetchEntry(this.conversationId(group(groupId))),
+    )
     this.#verifier = new Verifier({
       source: this.#source,
       store: this.#store.contacts,
@@ -342,6 +358,29 @@ export class Client {
 
   // Reading
 
+  /** Returns a window on the conversations that match `filter`. It does nothing until it is subscribed to or loaded. */
+  conversationList(filter: ConversationFilter = {}): ConversationWindow {
+    return conversationWindow(this.#source, filter)
+  }
+
+  /**
+   * Returns a conversation by its id, such as that of a search result, and fetches it if it is not stored.
+   * Undefined if the user has no such conversation, or has left it.
+   */
+  async conversation(id: ConversationId): Promise<Conversation | undefined> {
+    this.#requireUser()
+    if (!/^[0-9a-f]{32}$/.test(id)) throw invalid('id', 'must be the id of a conversation')
+    const [list, stored] = await Promise.all([
+      this.#store.listState(),
+      this.#store.conversation(id),
+    ])
+    if (stored && !stored.left && (stored.listed || isCurrent(list, id, stored))) {
+      this.#tabs.request({ kind: 'list', request: { kind: 'entry', id } })
+      return stored
+    }
+    return (await this.#fetchEntry(id)) ? this.#store.conversation(id) : undefined
+  }
+
   /** Returns a window on the conversation with `peer`. It does nothing until it is subscribed to or loaded. */
   timeline(peer: Peer, options: TimelineOptions = {}): Timeline {
     return timeline(this.#source, checkPeer(peer), options)
@@ -360,20 +399,12 @@ export class Client {
     return this.#rest.thread(conversation, seq, page, this.#requireUser())
   }
 
-  /** Fetches the unread totals for an app's badge. They also cover conversations that `conversations` lacks. */
-  async unreadTotal(): Promise<UnreadTotal> {
-    const {
-      messages,
-      conversations,
-      capped = false,
-    } = await this.#rest.call<Omit<UnreadTotal, 'capped'> & { capped?: boolean }>(
-      'GET',
-      '/v1/unread',
-    )
-    return { messages, conversations, capped }
+  /** Fetches the unread totals once. `unread` keeps them current. */
+  unreadTotal(): Promise<UnreadTotal> {
+    return this.#rest.unread()
   }
 
-  /** Sets the conversation's `pinned`. The user's other devices see it when they next fetch the list, as with `reconnect`. */
+  /** Sets the conversation's `pinned`, on all of the user's devices. */
   pin(peer: Peer): Promise<void> {
     return this.#setFlag(peer, 'pinned', true)
   }
@@ -409,6 +440,36 @@ export class Client {
   }
 
   /**
+   * Marks every conversation as read, at most 100 in a second. It is not queued, and rejects while
+   * offline. If it rejects, some conversations may be marked, and it is safe to repeat the call.
+   */
+  async markAllRead(): Promise<void> {
+    const me = this.#requireUser()
+    const changed = (updates: StoreUpdate[]) => this.#tabs.broadcast({ kind: 'changed', updates })
+    await markAllRead({
+      me,
+      rest: this.#rest,
+      checkActive: () => {
+        if (this.#requireUser() !== me) throw new SynodError(SIGNED_OUT)
+      },
+      onConfirmed: async (entries) => {
+        const reads = entries.map(
+          ({ id, last }) =>
+            ({ type: 'read', conversation: id, seq: last, acknowledged: true }) as const,
+        )
+        changed((await this.#store.record(reads, me, '')).updates)
+      },
+      markEncrypted: async (entries) => {
+        if (entries.length === 0) return
+        changed((await this.#store.mergeList(entries, {}, () => this.userId !== me)).updates)
+        for (const { id, last } of entries) this.markRead({ conversation: id, seq: last })
+      },
+    })
+    // A node does not report a device's own confirmations to it.
+    this.#tabs.retryNow()
+  }
+
+  /**
    * For bots: calls `handler` with each unread message of other users, in order within each
    * conversation, and marks it read when the handler resolves. This includes what arrived while the
    * bot was down, even with empty storage. It skips system messages and messages that this user has
@@ -421,14 +482,18 @@ export class Client {
     this.#requireUser()
     if (this.#consumer)
       throw new SynodError(localProblem('conflict', 'This client already has a consumer.'))
-    const consumer = (this.#consumer = new Consumer(this.#source, () => this.#syncList(), handler))
+    const consumer = (this.#consumer = new Consumer(
+      this.#source,
+      (id) => this.#fetchEntry(id),
+      handler,
+    ))
     return () => {
       consumer.stop()
       if (this.#consumer === consumer) this.#consumer = undefined
     }
   }
 
-  /** Finds the 50 newest messages that contain all the words. This device searches the encrypted ones, and offline all that it has. */
+  /** Finds the messages that contain all the words, 50 at a time. This device searches the encrypted ones, and offline all that it has. */
   async search(query: string, options: SearchOptions = {}): Promise<SearchResult> {
     return search(this.#store, this.#rest, this.#requireUser(), query, options)
   }
@@ -1007,8 +1072,8 @@ export class Client {
 
   /** No frame reports that a channel's members changed. If this fetch fails, the next one corrects the count. */
   async #refreshMemberCount(groupId: string): Promise<void> {
-    if (await this.#isChannel(this.conversationId(group(groupId))))
-      await this.#syncList().catch(() => {})
+    const id = this.conversationId(group(groupId))
+    if (await this.#isChannel(id)) await this.#mergeEntry(id).catch(() => {})
   }
 
   async #change(
@@ -1059,19 +1124,37 @@ export class Client {
     return this.#waiting.delete(id)
   }
 
-  async #setFlag(peer: Peer, flag: ListFlag, isSet: boolean): Promise<void> {
+  async #setFlag(peer: Peer, flag: keyof ListFlags, isSet: boolean): Promise<void> {
     const id = this.conversationId(peer)
     await this.#rest.call(isSet ? 'PUT' : 'DELETE', `/v1/conversations/${id}/${FLAG_PATHS[flag]}`)
     await this.#store.update(id, { [flag]: isSet })
     this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
-  async #syncList(): Promise<void> {
-    const { all, complete } = await this.#rest.conversations(this.#requireUser())
-    this.#tabs.broadcast({
-      kind: 'changed',
-      updates: await this.#store.mergeList(all, complete, Date.now()),
-    })
+  /** Like `#mergeEntry`, but shares a request that is in flight. */
+  #fetchEntry(id: ConversationId): Promise<boolean> {
+    const fetching =
+      this.#entryFetches.get(id) ??
+      this.#mergeEntry(id).finally(() => this.#entryFetches.delete(id))
+    this.#entryFetches.set(id, fetching)
+    return fetching
+  }
+
+  /** Fetches and stores an entry of the list, for a call that waits for it. Returns whether there is one. */
+  async #mergeEntry(id: ConversationId): Promise<boolean> {
+    const me = this.#requireUser()
+    const { entries = [], profiles } = (await this.#rest.conversation(id, me)) ?? {}
+    // The leader decides whether an absent conversation is gone, since it knows of joins that the list lags behind.
+    if (entries.length > 0) {
+      const { updates, merged } = await this.#store.mergeList(
+        entries,
+        { profiles },
+        () => this.userId !== me,
+      )
+      this.#tabs.broadcast({ kind: 'changed', updates })
+      this.#tabs.request({ kind: 'list', request: { kind: 'merged', entries: merged } })
+    } else this.#tabs.request({ kind: 'list', request: { kind: 'entry', id } })
+    return entries.length > 0
   }
 
   /** A partial is plaintext, so the conversation must be known not to be encrypted. A channel refuses partials. */
@@ -1104,11 +1187,18 @@ export class Client {
       this.#tabs.elect(
         session &&
           (() =>
-            new Engine(session, this.#store, this.#rest, this.#network, {
-              onStoreChanged: (updates) => this.#tabs.broadcast({ kind: 'changed', updates }),
-              onLiveEvent: (update) => this.#tabs.broadcast({ kind: 'live', update }),
-              onError: (error) => this.#report(error),
-            })),
+            new Engine(
+              session,
+              this.#store,
+              this.#rest,
+              this.#network,
+              {
+                onStoreChanged: (updates) => this.#tabs.broadcast({ kind: 'changed', updates }),
+                onLiveEvent: (update) => this.#tabs.broadcast({ kind: 'live', update }),
+                onError: (error) => this.#report(error),
+              },
+              this.#skipsBacklog,
+            )),
       )
       this.#setConnection({ status: session ? 'connecting' : 'offline' })
       if (session) this.#push.renew(session).catch((error: unknown) => this.#report(error))
@@ -1145,6 +1235,10 @@ export class Client {
       if (!this.#settle(update.event) && problem && update.event.isOperation)
         this.#report(new SynodError(problem))
       if (message) this.#emit('sent', { message })
+      return
+    }
+    if (update.type === 'profiles') {
+      for (const user of update.event.users) this.#profileCache.reload(user)
       return
     }
     if (update.type === 'message') this.#activity.onMessage(update.event.message)
@@ -1242,7 +1336,11 @@ export class Client {
 
 const DISCARDED = localProblem('discarded', 'The message was discarded before it was sent.')
 
-const FLAG_PATHS: Record<ListFlag, string> = { muted: 'mute', pinned: 'pin', archived: 'archive' }
+const FLAG_PATHS: Record<keyof ListFlags, string> = {
+  muted: 'mute',
+  pinned: 'pin',
+  archived: 'archive',
+}
 
 function messagePath({ conversation, seq }: MessageRef): string {
   return `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}`

@@ -6,6 +6,7 @@
 
 import { SynodError } from './errors.js'
 import type { ConversationId } from './ids.js'
+import { cursorOf } from './list/state.js'
 import type { Conversation, Message } from './records.js'
 import { timeline, type ViewSource } from './timeline.js'
 
@@ -16,6 +17,9 @@ const BACKOFF_INITIAL_MS = 500
 const BACKOFF_MS_MAX = 30_000
 /** Handled messages that stay in memory storage, for each conversation. */
 const RETAINED_MESSAGES = 100
+/** The most conversations that are remembered as fetched. */
+const FETCHED_MAX = 10_000
+const UNREAD = { unread: true }
 
 export class Consumer {
   readonly #running = new Set<ConversationId>()
@@ -28,16 +32,15 @@ export class Consumer {
     { attempts: number; timer: ReturnType<typeof setTimeout> | undefined }
   >()
   readonly #unsubscribe: () => void
-  /** The conversation list, which has the read cursors, was fetched since this consumer started. */
-  #isSynced = false
-  #syncing: Promise<void> | undefined
+  /** The conversations whose entry, which has the read cursor, was fetched since this consumer started. */
+  readonly #fetched = new Set<ConversationId>()
   #isScanning = false
   #isDirty = false
   #isStopped = false
 
   constructor(
     private readonly source: ViewSource,
-    private readonly syncList: () => Promise<void>,
+    private readonly fetchEntry: (id: ConversationId) => Promise<unknown>,
     private readonly handler: (message: Message) => unknown,
   ) {
     this.#unsubscribe = source.onChange(() => void this.#scan())
@@ -50,17 +53,23 @@ export class Consumer {
     for (const { timer } of this.#backoffs.values()) clearTimeout(timer)
   }
 
-  /** Starts on each conversation that has unread messages. */
+  /** Starts on each stored conversation that has unread messages, and asks for more while it has room. */
   async #scan(): Promise<void> {
     this.#isDirty = true
     if (this.#isScanning) return
     this.#isScanning = true
     while (this.#isDirty && !this.#isStopped && this.source.userId) {
       this.#isDirty = false
-      const rows = await this.source.store
-        .conversations()
-        .catch((error: unknown) => this.source.report(error))
-      for (const row of rows?.sort((a, b) => a.at - b.at) ?? []) {
+      const { store } = this.source
+      const found = await Promise.all([store.listState(), store.unreadConversations()]).catch(
+        (error: unknown) => this.source.report(error),
+      )
+      if (!found) continue
+      const [list, rows] = found
+      const unread = new Set(rows.map(({ id }) => id))
+      for (const id of this.#handled.keys())
+        if (!unread.has(id) && !this.#running.has(id)) this.#handled.delete(id)
+      for (const row of rows.reverse()) {
         const isBusy =
           this.#running.has(row.id) ||
           this.#backoffs.get(row.id)?.timer !== undefined ||
@@ -75,6 +84,12 @@ export class Consumer {
         )
           void this.#run(row.id)
       }
+      const { after, pages } = cursorOf(list, UNREAD)
+      if (after !== null && this.#running.size < CONCURRENCY_MAX)
+        this.source.request({
+          kind: 'list',
+          request: { kind: 'page', filter: UNREAD, page: pages },
+        })
     }
     this.#isScanning = false
   }
@@ -108,13 +123,12 @@ export class Consumer {
   /** Handles a conversation's unread messages. Returns false if it has to be tried again. */
   async #drain(id: ConversationId): Promise<boolean> {
     const { store, userId } = this.source
-    if (!this.#isSynced || !(await store.conversation(id))?.listed)
-      await (this.#syncing ??= this.syncList().finally(() => {
-        this.#syncing = undefined
-      }))
-    this.#isSynced = true
+    if (!this.#fetched.has(id) || !(await store.conversation(id))?.listed) await this.fetchEntry(id)
+    if (this.#fetched.size >= FETCHED_MAX) this.#fetched.clear()
+    this.#fetched.add(id)
     const row = await store.conversation(id)
     // A first message can arrive before its conversation is in the list.
+    if (row?.left) return true
     if (!row?.listed) return false
     const offset = this.#offset(row)
     if (row.last <= offset) return true

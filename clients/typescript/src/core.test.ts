@@ -503,11 +503,11 @@ describe('receiving', () => {
     ])
   })
 
-  test('a new group makes the client fetch its conversation list', () => {
+  test('a new group makes the client fetch its entry', () => {
     const { core } = connected()
     expect(
       core.handle({ kind: 'frame', frame: { type: 'newGroup', conversation: A } }, 1),
-    ).toContainEqual({ type: 'syncList' })
+    ).toContainEqual({ type: 'fetchEntry', conversation: A, reason: 'joined' })
   })
 
   test('a left frame is recorded', () => {

@@ -5,21 +5,26 @@
 // in flight, with the id and order number it got when queued; an unanswered request is retried
 // unchanged; a message is confirmed only after in-order delivery.
 //
-// A channel has no delivery cursor. Its head says where live delivery starts, timelines fetch what
-// precedes it, and only reads are confirmed.
+// A head says where live delivery starts, and timelines fetch what precedes it. A confirmation covers
+// all earlier messages, so after a head only reads are confirmed: in a channel always, since it has no
+// delivery cursor, and elsewhere until the gap is closed.
 
 import { isAuthProblem, localProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
-import type {
-  Change,
-  ChannelHead,
-  Message,
-  OutgoingMessage,
-  EncryptedPayload,
-  MessageOp,
-  SeqRange,
-  UnapprovedDevice,
+import type { ListRequest } from './list/sync.js'
+import {
+  isChannelHead,
+  type Change,
+  type ChannelHead,
+  type Head,
+  type ListFlags,
+  type Message,
+  type OutgoingMessage,
+  type EncryptedPayload,
+  type MessageOp,
+  type SeqRange,
+  type UnapprovedDevice,
 } from './records.js'
 import type { PartialMessage, Presence, UploadProgress } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
@@ -31,6 +36,8 @@ export type CoreEvent =
       token: string
       resume: string
       renewAt: number
+      /** Asks for heads in place of a long backlog. */
+      heads?: boolean
       transport?: 'webtransport' | 'websocket'
     }
   /** The access token was refreshed; the next refresh is due at `renewAt`. */
@@ -45,6 +52,8 @@ export type CoreEvent =
   | { kind: 'uploaded'; message: OutgoingMessage; problem?: Problem }
   | { kind: 'read'; conversation: ConversationId; seq: number }
   | { kind: 'fetch'; conversation: ConversationId; before: number }
+  /** Every message up to `seq` is stored, or was marked as read. */
+  | { kind: 'gapClosed'; conversation: ConversationId; seq: number }
   | { kind: 'typing'; conversation: ConversationId; on: boolean }
   | { kind: 'watch'; users: string[] }
   /** Whether every tab is in the background, so that the connection must not suppress push notifications. */
@@ -55,6 +64,8 @@ export type CoreEvent =
   | { kind: 'encrypt'; conversation: ConversationId }
   /** Work on the key backup now. Handled by the engine, not the core. */
   | { kind: 'syncBackup' }
+  /** Fetch a part of the conversation list. Handled by the engine, not the core. */
+  | { kind: 'list'; request: ListRequest }
   /** The network is back or the page became visible: skip all backoffs. */
   | { kind: 'retryNow' }
   | { kind: 'tick' }
@@ -74,7 +85,8 @@ export type StoreRecord =
       }
     }
   | { type: 'changes'; changes: Change[] }
-  | { type: 'heads'; heads: ChannelHead[]; at: number }
+  | { type: 'heads'; heads: (Head | ChannelHead)[]; at: number }
+  | { type: 'listFlags'; conversation: ConversationId; flags: ListFlags }
   | { type: 'tried'; id: string }
   | { type: 'stored'; id: string; seq: number; at: number; order: number }
   | { type: 'failed'; id: string; problem: Problem }
@@ -114,8 +126,10 @@ export type Action =
   /** The access token expires soon. */
   | { type: 'refreshToken' }
   | { type: 'upload'; message: OutgoingMessage }
-  /** Fetch the cluster's conversation list, which may have changed. */
-  | { type: 'syncList' }
+  /** Fetch the changes of the conversation list. */
+  | { type: 'syncList'; isNewConnection?: boolean }
+  /** Fetch one entry of the list. It may lag behind if the user has just `joined`. */
+  | { type: 'fetchEntry'; conversation: ConversationId; reason: 'changed' | 'joined' }
   | { type: 'emit'; update: LiveEvent }
 
 /** A transient event, which is never stored. */
@@ -190,6 +204,8 @@ const REVERSIBLE_CODES = new Set([
   'policy_denied',
   'no_such_user',
 ])
+/** Refusals that show that the conversation's entry is out of date. */
+const STALE_ENTRY_CODES = new Set(['not_a_member', 'no_such_conversation', 'posting_not_allowed'])
 
 type PendingRequest = { at: number } & (
   | { kind: 'message'; id: string; conversation: ConversationId; counted: boolean }
@@ -238,6 +254,8 @@ export class Core {
   #deliveredSeqs = new Map<ConversationId, number>()
   /** The channels whose head arrived on this connection. */
   readonly #channels = new Set<ConversationId>()
+  /** The other heads of this connection, while messages before them are neither stored nor read. */
+  readonly #gaps = new Map<ConversationId, number>()
   /** The channels whose read marker may be ahead of the cluster's. */
   readonly #unsentReads = new Set<ConversationId>()
   /** The backlog from before this connection has been delivered. */
@@ -290,6 +308,11 @@ export class Core {
     return this.#isQuic && !this.#background ? QUIC_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS
   }
 
+  /** Returns the head before which a conversation has an open gap. */
+  gapBefore(conversation: ConversationId): number | undefined {
+    return this.#gaps.get(conversation)
+  }
+
   handle(event: CoreEvent, now: number): Action[] {
     this.#actions = []
     switch (event.kind) {
@@ -320,6 +343,9 @@ export class Core {
       case 'fetch':
         this.#fetch(event.conversation, event.before, now)
         break
+      case 'gapClosed':
+        this.#closeGap(event.conversation, event.seq, now)
+        break
       case 'typing':
         if (this.#state === 'on' && !this.#channels.has(event.conversation))
           this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on })
@@ -345,6 +371,7 @@ export class Core {
         break
       case 'encrypt':
       case 'syncBackup':
+      case 'list':
       case 'tick':
         break
     }
@@ -386,7 +413,7 @@ export class Core {
   }
 
   #onOpened(
-    { token, resume, renewAt, transport }: Extract<CoreEvent, { kind: 'opened' }>,
+    { token, resume, renewAt, transport, heads }: Extract<CoreEvent, { kind: 'opened' }>,
     now: number,
   ): void {
     this.#state = 'authenticating'
@@ -402,6 +429,7 @@ export class Core {
       token,
       resume,
       background: this.#background,
+      heads,
     }))
   }
 
@@ -514,8 +542,11 @@ export class Core {
           this.#record({ type: 'messages', messages: frame.messages, page })
         }
         break
-      case 'channelHeads':
-        this.#onChannelHeads(frame.heads, now)
+      case 'heads':
+        this.#onHeads(frame.heads, now)
+        break
+      case 'listChanged':
+        this.#actions.push({ type: 'syncList' })
         break
       case 'deliver':
         this.#onDeliver(frame.messages, now)
@@ -523,6 +554,7 @@ export class Core {
       case 'changes':
         this.#onChanges(frame.changes, now)
         break
+      case 'listFlags':
       case 'status':
         this.#record(frame)
         break
@@ -552,7 +584,11 @@ export class Core {
         this.#emit({ kind: 'partial', partial: frame.partial })
         break
       case 'newGroup':
-        this.#actions.push({ type: 'syncList' })
+        this.#actions.push({
+          type: 'fetchEntry',
+          conversation: frame.conversation,
+          reason: 'joined',
+        })
         break
       case 'left':
         this.#record({ type: 'left', conversation: frame.conversation })
@@ -573,6 +609,8 @@ export class Core {
         break
       case 'caughtUp':
         this.#caughtUp = true
+        // A head has no preview, and may be newer than the changes that were fetched on connecting.
+        if (this.#gaps.size > 0) this.#actions.push({ type: 'syncList' })
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
       case 'pong':
@@ -644,24 +682,32 @@ export class Core {
     this.#confirmedReadSeqs.clear()
     this.#deliveredSeqs.clear()
     this.#channels.clear()
+    this.#gaps.clear()
     this.#unsentReads.clear()
     this.#caughtUp = false
     if (resume) this.#record({ type: 'resume', token: resume })
-    this.#actions.push({ type: 'syncList' })
+    this.#actions.push({ type: 'syncList', isNewConnection: true })
     this.#emitOn()
     if (this.#watched.length > 0) this.#sendWatch()
   }
 
-  #onChannelHeads(heads: ChannelHead[], now: number): void {
+  #onHeads(heads: Head[], now: number): void {
     this.#record({ type: 'heads', heads, at: now })
-    for (const { conversation, read } of heads) {
-      this.#channels.add(conversation)
-      this.#confirmedReadSeqs.set(conversation, read)
+    for (const head of heads) {
+      const { conversation } = head
+      if (isChannelHead(head)) {
+        this.#channels.add(conversation)
+        this.#confirmedReadSeqs.set(conversation, head.read)
+      } else {
+        this.#gaps.set(conversation, head.last)
+        this.#deliveredSeqs.set(conversation, head.last)
+      }
       this.#confirmRead(conversation, now)
+      if (this.#caughtUp) this.#actions.push({ type: 'fetchEntry', conversation, reason: 'joined' })
     }
-    // A page in flight may predate a change that the head skips, and the store may discard pages that
-    // have arrived. Timelines request both again.
-    const ids = new Set(heads.map((head) => head.conversation))
+    // A page in flight may predate a change that a channel's head skips, and the store may discard
+    // pages that have arrived. Timelines request both again.
+    const ids = new Set(heads.filter(isChannelHead).map((head) => head.conversation))
     for (const [tag, pending] of this.#inFlight) {
       if (pending.kind === 'page' && ids.has(pending.conversation))
         this.#inFlight.set(tag, { kind: 'other', at: pending.at })
@@ -683,9 +729,20 @@ export class Core {
       if (this.#channels.has(conversation)) continue
       this.#deliveredSeqs.set(conversation, seq)
       this.#confirmRead(conversation, now)
-      if ((this.#confirmedReadSeqs.get(conversation) ?? 0) < seq)
-        this.#confirm(conversation, seq, false, now)
+      this.#confirmDelivered(conversation, now)
     }
+  }
+
+  #confirmDelivered(conversation: ConversationId, now: number): void {
+    const seq = this.#deliveredSeqs.get(conversation) ?? 0
+    if (!this.#gaps.has(conversation) && (this.#confirmedReadSeqs.get(conversation) ?? 0) < seq)
+      this.#confirm(conversation, seq, false, now)
+  }
+
+  #closeGap(conversation: ConversationId, seq: number, now: number): void {
+    if (this.#state !== 'on' || seq < (this.#gaps.get(conversation) ?? Infinity)) return
+    this.#gaps.delete(conversation)
+    this.#confirmDelivered(conversation, now)
   }
 
   #onChanges(changes: Change[], now: number): void {
@@ -696,7 +753,6 @@ export class Core {
           ...changes.filter((change) => change.conversation === pending.conversation),
         )
     }
-    // The store applies a channel's changes by itself, so that its members do not all fetch their lists at once.
     const others = changes.filter((change) => !this.#channels.has(change.conversation))
     const last = new Map(others.map((change) => [change.conversation, change.number]))
     for (const [conversation, change] of last) {
@@ -707,8 +763,6 @@ export class Core {
         change,
       }))
     }
-    if (others.some(({ what }) => ['added', 'removed', 'renamed', 'role'].includes(what.kind)))
-      this.#actions.push({ type: 'syncList' })
   }
 
   #markRead(conversation: ConversationId, seq: number, now: number): void {
@@ -908,8 +962,8 @@ export class Core {
   /** The message was definitely not stored, so the next one reuses its order number. */
   #onRefused(id: string, conversation: ConversationId, order: number, problem: Problem): void {
     this.#record({ type: 'failed', id, problem })
-    if (problem.code === 'not_a_member' || problem.code === 'posting_not_allowed')
-      this.#actions.push({ type: 'syncList' })
+    if (STALE_ENTRY_CODES.has(problem.code))
+      this.#actions.push({ type: 'fetchEntry', conversation, reason: 'changed' })
     if (order > 0) this.#record({ type: 'renumber', conversation, next: order })
   }
 

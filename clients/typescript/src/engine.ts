@@ -7,16 +7,18 @@ import { TIMER_MS_MAX } from './bounds.js'
 import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
 import { connect, type Connection } from './connection.js'
 import { localProblem, SynodError } from './errors.js'
-import { ExpiryTimer } from './expiry.js'
 import { Uploader } from './files/uploader.js'
 import type { ConversationId } from './ids.js'
 import { DecryptionQueue, TURN_MS } from './keys/decryption-queue.js'
 import { Keys, loadMls, type KeyResponse, type KeyRequest } from './keys/index.js'
+import { EncryptedScan } from './list/encrypted-scan.js'
+import type { MergedEntry } from './list/store.js'
+import { ListSync } from './list/sync.js'
 import type { Network } from './network.js'
 import {
   isHandshake,
-  needsRole,
-  type ChannelHead,
+  type Change,
+  type Head,
   type Conversation,
   type Message,
   type OutgoingMessage,
@@ -35,11 +37,8 @@ const BATCH_EVENTS_MAX = 64
 const BATCH_MESSAGES_MAX = 512
 /** Delay after a store failure, such as a full disk. */
 const STORE_RETRY_DELAY_MS = 1_000
-const LIST_RETRY_DELAY_MS = 3_000
-/** The heads of many channels may arrive in many frames, and need only one list fetch. */
-const LIST_DEBOUNCE_MS = 200
-/** The list lags behind a join. It is fetched this often, at doubling intervals, until it has the conversation. */
-const LIST_ATTEMPTS_MAX = 6
+/** Records after which the unread total may be another. */
+const UNREAD_RECORD_TYPES = new Set<StoreRecord['type']>(['heads', 'read', 'left', 'listFlags'])
 /** Records that make the core's copy of the outbox stale. */
 const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>([
   'stored',
@@ -64,10 +63,8 @@ export interface EngineListener {
 
 export class Engine {
   readonly #core = new Core(Math.random)
-  readonly #expiry = new ExpiryTimer(
-    () => this.store.conversations(),
-    () => this.#scheduleListSync(0),
-  )
+  readonly #list: ListSync
+  readonly #scan: EncryptedScan
   readonly #uploader: Uploader
   #events: CoreEvent[] = []
   readonly #decryption = new DecryptionQueue((message) => this.#core.onDeliveryDelayed(message))
@@ -78,14 +75,8 @@ export class Engine {
   #token = ''
   #outboxDirty = true
   #running: Promise<void> | undefined
-  #listTimer: ReturnType<typeof setTimeout> | undefined
-  /** Conversations that this user has joined and the list may still lack, with the number of fetches that lacked them. */
-  readonly #awaitingList = new Map<ConversationId, number>()
-  /** The fetch of the list that is in flight, and whether another was asked for since it began. */
-  #listSync: { conn: Connection | undefined; isStale: boolean } | undefined
-  /** No list has shown since the last welcome whether the cluster still has the stored messages. */
-  #isHistoryUnchecked = false
-  #isFetchingRoles = false
+  /** The encrypted conversations whose messages wait in the outbox until their backlog is decrypted. */
+  #behind = new Set<ConversationId>()
   #stopped = false
   #timer: ReturnType<typeof setTimeout> | undefined
   /** Reloaded from the store after a failed batch. */
@@ -96,7 +87,8 @@ export class Engine {
   readonly #keyResponses: { request: KeyRequest; response: KeyResponse }[] = []
   /** When key work has its next turn even if events are waiting. The first event after a turn sets it. */
   #keyTurnAt = Infinity
-  #encrypted: Conversation[] = []
+  /** Encrypted conversations that the keys may not know yet. */
+  readonly #encrypted: Conversation[] = []
   #isReady = false
   readonly #backup: BackupSync
   readonly #directory: DeviceDirectory
@@ -112,7 +104,25 @@ export class Engine {
     private readonly rest: RestClient,
     private readonly network: Network,
     private readonly listener: EngineListener,
+    private readonly skipsBacklog: boolean,
   ) {
+    this.#list = new ListSync(session.user, store, rest, {
+      isConnected: () => this.#conn !== undefined,
+      onStoreChanged: (updates) => {
+        if (updates.some(isDeparture)) this.reloadOutbox()
+        this.#backup.wake()
+        listener.onStoreChanged(updates)
+      },
+      onMerged: (entries) => this.#onMerged(entries),
+      onSynced: () => {
+        this.#scan.start()
+        this.#inBackground(this.#confirmOfflineReads())
+      },
+    })
+    this.#scan = new EncryptedScan(session.user, store, rest, {
+      isIdle: () => this.#isReady && this.#caughtUp && this.#keyRequestsInFlight === 0,
+      join: (entries) => this.#join(entries),
+    })
     this.#backup = new BackupSync(session.user, store.backup, rest, {
       onChanged: () => listener.onStoreChanged([]),
       onContactsChanged: () => this.reloadOutbox(),
@@ -149,6 +159,7 @@ export class Engine {
   }
 
   dispatch(event: CoreEvent): void {
+    if (event.kind === 'list') return this.#list.request(event.request)
     this.#events.push(event)
     this.#wake()
   }
@@ -175,9 +186,9 @@ export class Engine {
   async stop(): Promise<void> {
     this.#stopped = true
     this.#backup.stop()
-    this.#expiry.stop()
+    this.#list.stop()
+    this.#scan.stop()
     clearTimeout(this.#timer)
-    clearTimeout(this.#listTimer)
     this.#uploader.stop()
     for (const conn of this.#opened) conn.close()
     this.#disconnect()
@@ -273,7 +284,9 @@ export class Engine {
       this.#uploader.cancelDiscarded(messages)
       for (const { id, peer } of await this.store.encryptionRequests())
         await keys.requestEncryption(id, peer)
-      events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
+      const sendable = await this.#sendable(messages, keys)
+      if (!sendable) return
+      events.push({ kind: 'outbox', messages: sendable, ops })
     } else {
       this.#keyTurnAt = Math.min(this.#keyTurnAt, monotonicNow() + TURN_MS)
       events.push(...this.#events.splice(0, batchLength(this.#events)))
@@ -289,6 +302,7 @@ export class Engine {
       if (event.kind === 'opened' || event.kind === 'closed') {
         this.#caughtUp = false
         this.#decryption.clear()
+        this.#outboxDirty = true // Encrypted conversations catch up first.
       }
       if (event.kind === 'encrypt') keys.retryNow(event.conversation)
       if (
@@ -321,22 +335,14 @@ export class Engine {
       entries.length > 0
         ? await this.store.record(entries, this.me, this.session.device, () => this.#stopped)
         : undefined
+    if (entries.some(changesUnread)) this.#list.onUnreadChanged()
     if (result && entries.some((entry) => entry.type !== 'resume'))
       this.listener.onStoreChanged(result.updates)
     if (result) this.#backup.wake()
     await this.#addUnreadableRanges(actions)
     if (this.#stopped) return
     if (result?.rewritten) this.#keys = undefined
-    for (const id of entries.flatMap((entry) => joinedConversations(entry, this.me)))
-      this.#awaitingList.set(id, 0)
-    const heads = entries.flatMap((entry) => (entry.type === 'heads' ? entry.heads : []))
-    if (heads.length > 0)
-      void this.#onChannelHeads(heads).catch((error: unknown) => this.listener.onError(error))
-    else if (
-      result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')
-    )
-      void this.#syncList()
-    if (result?.updates.some(setsGroupRetention)) this.#expiry.onRetentionChanged()
+    if (result) this.#inBackground(this.#onRecorded(entries, result.updates))
     for (const action of actions) this.#execute(action)
     if (this.#conn && this.#opened.length === 0 && this.#decryption.needsRedelivery) {
       this.#disconnect()
@@ -355,16 +361,51 @@ export class Engine {
     )
       this.#outboxDirty = true
     if (result?.updates.some(({ type }) => type === 'deleted')) this.#outboxDirty = true // An edit of it may be queued.
+    if (result?.updates.some(isDeparture)) this.#outboxDirty = true
+    if ([...this.#behind].some((id) => !this.#isBehind(id, keys))) this.#outboxDirty = true
   }
 
   /**
-   * Loads the keys. A conversation known to be encrypted stays so for every session of this
-   * browser, whatever a node claims.
+   * Returns the handshakes and the queued messages that can be sent now. If it fails a message
+   * instead, the outbox has to be loaded again, and it returns undefined.
    */
+  async #sendable(messages: OutgoingMessage[], keys: Keys): Promise<OutgoingMessage[] | undefined> {
+    const waiting = messages.filter(({ failed }) => !failed)
+    const rows = await this.store.someConversations(waiting.map(({ conversation }) => conversation))
+    // A conversation known to be encrypted stays so for every session of this browser, whatever a node claims.
+    await keys.joinListed(
+      rows.filter(({ encrypted }) => encrypted),
+      Date.now(),
+    )
+    const sendable = await keys.sendable(messages)
+    // The cluster refuses the others, but it never sees a message that waits for keys.
+    const gone = rows.filter(({ id, left }) => left && !keys.canSend(id) && !keys.isUndecided(id))
+    if (gone.length > 0) {
+      const entries = gone.flatMap(({ id }) =>
+        failAll(waiting.filter(({ conversation }) => conversation === id)),
+      )
+      const { updates } = await this.store.record(
+        entries,
+        this.me,
+        this.session.device,
+        () => this.#stopped,
+      )
+      if (updates.length > 0) this.#outboxDirty = true
+      this.listener.onStoreChanged(updates)
+      return undefined
+    }
+    this.#behind = new Set(rows.map(({ id }) => id).filter((id) => this.#isBehind(id, keys)))
+    const held = new Set(waiting.filter(({ conversation }) => this.#behind.has(conversation)))
+    return sendable.filter((message) => !held.has(message))
+  }
+
+  /** Whether messages that have yet to be decrypted may change the conversation's keys. */
+  #isBehind(id: ConversationId, keys: Keys): boolean {
+    return keys.hasKeys(id) && (!this.#caughtUp || this.#decryption.has(id))
+  }
+
   async #loadKeys(): Promise<Keys> {
-    const [rows, all] = await Promise.all([this.store.keys(), this.store.conversations()])
-    this.#encrypted = all.filter((row) => row.encrypted)
-    const keys = new Keys(this.session, loadMls, rows)
+    const keys = new Keys(this.session, loadMls, await this.store.keys())
     await this.#loadContacts(keys)
     return keys
   }
@@ -434,7 +475,6 @@ export class Engine {
         this.#caughtUp = true
         return frame
       case 'welcome':
-        this.#isHistoryUnchecked = true
         void this.#loadCrypto()
         return frame
       default:
@@ -498,6 +538,8 @@ export class Engine {
   async #runKeyRequest(request: KeyRequest): Promise<void> {
     const response = await this.rest.executeKeyRequest(request, this.me)
     await this.#keys?.precompute(request, response)
+    // The conversation may be gone, and its messages would then wait forever.
+    if (response.kind === 'refused' && 'id' in request) this.#list.fetchEntry(request.id, 'changed')
     this.#keyRequestsInFlight -= 1
     this.#keyResponses.push({ request, response })
     this.#wake()
@@ -526,7 +568,11 @@ export class Engine {
         void this.#upload(action.message)
         break
       case 'syncList':
-        void this.#syncList()
+        if (action.isNewConnection) this.#list.onConnected()
+        else this.#list.sync()
+        break
+      case 'fetchEntry':
+        this.#list.fetchEntry(action.conversation, action.reason)
         break
       case 'emit':
         this.listener.onLiveEvent(
@@ -568,8 +614,7 @@ export class Engine {
         kind: 'dialFailed',
         problem: error instanceof SynodError ? error.problem : undefined,
       })
-      // A network may pass requests but no connection, and a new device has nothing else to show.
-      if (!(await this.store.isListSynced().catch(() => true))) void this.#syncList()
+      await this.#list.onDialFailed()
     }
   }
 
@@ -591,6 +636,7 @@ export class Engine {
       resume,
       renewAt: session.renewAt,
       transport: conn.transport,
+      heads: this.skipsBacklog,
     })
   }
 
@@ -606,104 +652,84 @@ export class Engine {
     this.dispatch({ kind: 'tokenRefreshed', renewAt: session.renewAt })
   }
 
-  async #onChannelHeads(heads: ChannelHead[]): Promise<void> {
-    this.#scheduleListSync(LIST_DEBOUNCE_MS) // A head has no name and no preview.
-    for (const { conversation, last } of heads) {
-      const known = (await this.store.conversation(conversation))?.last ?? 0
-      this.#checkHistoryEnd(conversation, known, last)
+  #inBackground(work: Promise<void>): void {
+    work.catch((error: unknown) => this.listener.onError(error))
+  }
+
+  /** Fetches what a batch shows to be missing from the list, and closes the gaps that it has filled. */
+  async #onRecorded(entries: StoreRecord[], updates: StoreUpdate[]): Promise<void> {
+    if (updates.some(setsGroupRetention)) this.#list.onRetentionChanged()
+    for (const { type, event } of updates) {
+      // During the backlog, the list's changes have these.
+      if (type === 'conversation' && event.type === 'added' && this.#caughtUp)
+        this.#list.fetchEntry(event.conversation.id, 'joined')
+    }
+    const heads: Head[] = []
+    const flagged: ConversationId[] = []
+    const progressed: ConversationId[] = []
+    for (const entry of entries) {
+      if (entry.type === 'heads') heads.push(...entry.heads)
+      else if (entry.type === 'listFlags') flagged.push(entry.conversation)
+      else if (entry.type === 'left') this.#list.onEntryChanged(entry.conversation)
+      else if (entry.type === 'read') progressed.push(entry.conversation)
+      else if (entry.type === 'messages' && entry.page) progressed.push(entry.page.conversation)
+      else if (entry.type === 'changes') for (const change of entry.changes) this.#onChange(change)
+    }
+    for (const id of flagged) this.#list.onEntryChanged(id)
+    const rows = await this.store.someConversations([
+      ...flagged,
+      ...heads.map(({ conversation }) => conversation),
+      ...progressed.filter((id) => this.#core.gapBefore(id) !== undefined),
+    ])
+    const byId = new Map(rows.map((row) => [row.id, row]))
+    for (const id of flagged) if (!byId.get(id)?.listed) this.#list.fetchEntry(id, 'changed')
+    for (const { conversation, last } of heads)
+      this.#checkHistoryEnd(conversation, byId.get(conversation)?.last ?? 0, last)
+    await this.#closeGaps(rows)
+  }
+
+  #onChange({ conversation, what }: Change): void {
+    if (what.kind === 'added' && what.members.includes(this.me))
+      this.#list.fetchEntry(conversation, 'joined')
+    else if (!('seq' in what)) this.#list.onEntryChanged(conversation)
+  }
+
+  #onMerged(entries: MergedEntry[]): void {
+    const rows = entries.map(({ row }) => row)
+    this.#join(rows.filter(({ encrypted }) => encrypted))
+    for (const { listed, row, wasCurrent } of entries) {
+      if (row.read > listed.read)
+        this.dispatch({ kind: 'read', conversation: row.id, seq: row.read })
+      if (!wasCurrent) this.#checkHistoryEnd(row.id, row.last, listed.last)
+    }
+    this.#inBackground(this.#closeGaps(rows))
+  }
+
+  #join(rows: Conversation[]): void {
+    if (rows.length === 0) return
+    this.#encrypted.push(...rows)
+    this.dispatch({ kind: 'tick' })
+  }
+
+  /** Confirms reads that happened offline, possibly in a tab that has since closed. */
+  async #confirmOfflineReads(): Promise<void> {
+    for (const { id, read } of await this.store.unconfirmedReads())
+      this.dispatch({ kind: 'read', conversation: id, seq: read })
+  }
+
+  /** Lets the core confirm across a head once each unread message before it is stored. */
+  async #closeGaps(rows: Conversation[]): Promise<void> {
+    for (const { id, read, first } of rows) {
+      const seq = this.#core.gapBefore(id)
+      if (seq === undefined || this.#stopped) continue
+      if (!(await this.store.firstGap(id, Math.max(read + 1, first), seq + 1)))
+        this.dispatch({ kind: 'gapClosed', conversation: id, seq })
     }
   }
 
   #checkHistoryEnd(conversation: ConversationId, known: number, reported: number): void {
     // The node lags, or the cluster was restored and has lost messages. A page shows which.
     if (known > reported) this.dispatch({ kind: 'fetch', conversation, before: known + 1 })
-  }
-
-  #scheduleListSync(delay: number): void {
-    clearTimeout(this.#listTimer)
-    if (this.#conn && !this.#stopped)
-      this.#listTimer = setTimeout(() => void this.#syncList(), delay)
-  }
-
-  /** Fetches the list again if it lacks a conversation that this user has joined. */
-  #checkListed(all: Conversation[], complete: boolean): void {
-    for (const { id } of all) this.#awaitingList.delete(id)
-    let fewest = Infinity
-    for (const [id, attempts] of this.#awaitingList) {
-      if (!complete || attempts + 1 >= LIST_ATTEMPTS_MAX)
-        this.#awaitingList.delete(id) // Its next message adds it.
-      else {
-        this.#awaitingList.set(id, attempts + 1)
-        fewest = Math.min(fewest, attempts + 1)
-      }
-    }
-    if (fewest !== Infinity) this.#scheduleListSync(LIST_DEBOUNCE_MS * 2 ** fewest)
-  }
-
-  /** Fetches this user's role in each channel where it is not known, one at a time. */
-  async #fetchRoles(rows: Conversation[]): Promise<void> {
-    const wanted = rows.filter(needsRole)
-    if (wanted.length === 0) return
-    if (this.#isFetchingRoles) return this.#scheduleListSync(LIST_RETRY_DELAY_MS)
-    this.#isFetchingRoles = true
-    for (const { id, peer, changes } of wanted) {
-      try {
-        const channel = await this.rest.group(peer.name)
-        if (this.#stopped) return
-        await this.store.saveRole(id, channel, changes)
-        this.listener.onStoreChanged([])
-      } catch (error) {
-        if (this.#stopped) return
-        if (!(error instanceof SynodError) || error.retryable)
-          this.#scheduleListSync(LIST_RETRY_DELAY_MS)
-      }
-    }
-    this.#isFetchingRoles = false
-  }
-
-  /** Any user can cause this with a rename, so one fetch runs at a time. A new connection does not wait for the old node. */
-  async #syncList(): Promise<void> {
-    if (this.#listSync && this.#listSync.conn === this.#conn) {
-      this.#listSync.isStale = true
-      return
-    }
-    const sync = { conn: this.#conn, isStale: false }
-    this.#listSync = sync
-    await this.#fetchList()
-    if (this.#listSync !== sync) return
-    this.#listSync = undefined
-    if (sync.isStale && !this.#stopped) void this.#syncList()
-  }
-
-  async #fetchList(): Promise<void> {
-    clearTimeout(this.#listTimer)
-    try {
-      const { all, complete, unavailable } = await this.rest.conversations(this.me)
-      if (this.#stopped) return
-      const updates = await this.store.mergeList(all, complete, Date.now(), () => this.#stopped)
-      this.#encrypted = all.filter((row) => row.encrypted)
-      this.dispatch({ kind: 'tick' })
-      this.listener.onStoreChanged(updates)
-      this.#backup.wake()
-      this.#checkListed(all, complete)
-      const rows = await this.store.conversations()
-      void this.#fetchRoles(rows)
-      this.#expiry.onListFetched(rows)
-      // Confirm reads that happened offline, possibly in a tab that has since closed.
-      const local = new Map(rows.map((row) => [row.id, row.read]))
-      for (const { id, read } of all) {
-        const seq = local.get(id) ?? 0
-        if (seq > read) this.dispatch({ kind: 'read', conversation: id, seq })
-      }
-      if (unavailable) this.#scheduleListSync(LIST_RETRY_DELAY_MS)
-      if (this.#isHistoryUnchecked) {
-        this.#isHistoryUnchecked = unavailable
-        const known = new Map(rows.map((row) => [row.id, row.last]))
-        for (const { id, last } of all) this.#checkHistoryEnd(id, known.get(id) ?? 0, last)
-      }
-    } catch {
-      this.#scheduleListSync(LIST_RETRY_DELAY_MS)
-    }
   }
 
   async #upload(message: OutgoingMessage): Promise<void> {
@@ -720,6 +746,31 @@ export class Engine {
 const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are being updated.', {
   retryable: true,
 })
+
+/** Returns the records that fail all waiting messages of a conversation that is no longer the user's. */
+function failAll(messages: OutgoingMessage[]): StoreRecord[] {
+  const entries: StoreRecord[] = messages.map(({ id, tried }) => ({
+    type: 'failed',
+    id,
+    problem: localProblem('not_a_member', 'You are no longer a member of this conversation.', {
+      unknown: tried,
+    }),
+  }))
+  const unsent = messages.find(({ order, tried }) => order > 0 && !tried)
+  if (unsent)
+    entries.push({ type: 'renumber', conversation: unsent.conversation, next: unsent.order })
+  return entries
+}
+
+function changesUnread(entry: StoreRecord): boolean {
+  if (entry.type === 'messages') return !entry.page
+  if (entry.type === 'changes') return entry.changes.some(({ what }) => what.kind === 'deleted')
+  return UNREAD_RECORD_TYPES.has(entry.type)
+}
+
+function isDeparture({ type, event }: StoreUpdate): boolean {
+  return type === 'conversation' && event.type === 'left'
+}
 
 function setsGroupRetention({ type, event }: StoreUpdate): boolean {
   return (
@@ -743,13 +794,4 @@ function batchLength(events: CoreEvent[]): number {
       messages += event.frame.messages.length
   }
   return events.length
-}
-
-/** Returns the conversations in which a record shows that `me` is a member, possibly a new one. */
-function joinedConversations(entry: StoreRecord, me: string): ConversationId[] {
-  if (entry.type === 'heads') return entry.heads.map((head) => head.conversation)
-  if (entry.type !== 'changes') return []
-  return entry.changes
-    .filter(({ what }) => what.kind === 'added' && what.members.includes(me))
-    .map((change) => change.conversation)
 }

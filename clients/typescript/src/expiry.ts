@@ -1,6 +1,6 @@
 // Removes a group's expired messages from the device while it stays connected.
 //
-// No frame reports their expiry; only the conversation list does. So the list is fetched again at an
+// No frame reports their expiry; only the conversation list does. So its changes are fetched at an
 // interval that suits the retention period. The local clock never decides: if it were wrong, the device
 // would delete messages that still exist, also from the key backup. A direct conversation needs none
 // of this, because its messages expire as ordinary deletions.
@@ -21,6 +21,8 @@ function intervalOf({ peer, left, retention }: Conversation): number {
 
 export class ExpiryTimer {
   #timer: ReturnType<typeof setTimeout> | undefined
+  /** The delay of the timer; Infinity if none runs. */
+  #delay = Infinity
   #earlyFetches = 0
   #stopped = false
 
@@ -32,6 +34,11 @@ export class ExpiryTimer {
 
   onListFetched(rows: Conversation[]): void {
     this.#schedule(rows, 0)
+  }
+
+  /** Further entries were stored, whose periods may be shorter. */
+  onEntriesFetched(rows: Conversation[]): void {
+    if (rows.some((row) => intervalOf(row) < this.#delay)) this.#schedule(rows, 0)
   }
 
   onRetentionChanged(): void {
@@ -52,6 +59,7 @@ export class ExpiryTimer {
       this.#earlyFetches > 0
         ? INTERVAL_MS_MIN * (0.5 + Math.random())
         : Math.min(...rows.map(intervalOf))
+    this.#delay = delay
     if (!this.#stopped && delay !== Infinity)
       this.#timer = setTimeout(() => void this.#check(waitedMs + delay), delay)
   }

@@ -28,7 +28,7 @@ export class Invitations {
   constructor(
     private readonly rest: Pick<RestClient, 'call'>,
     private readonly store: Store,
-    private readonly syncList: () => Promise<void>,
+    private readonly onJoined: (groupId: string) => Promise<unknown>,
   ) {}
 
   /** Creates an invitation that lasts a week by default, and 30 days at most. Needs an owner or admin. */
@@ -76,7 +76,7 @@ export class Invitations {
     const { groupId } = await this.rest.call<{ groupId: string }>('POST', '/v1/invitations', {
       token: checkToken(token),
     })
-    await this.syncList().catch(() => {}) // The connection reports the new conversation too.
+    await this.onJoined(groupId).catch(() => {}) // The connection reports the new conversation too.
     return group(groupId)
   }
 }

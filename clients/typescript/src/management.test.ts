@@ -48,7 +48,7 @@ function change(number: number, what: Change['what'], by = 'carol') {
 beforeEach(async () => {
   store = new Store(memoryStorage())
   await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
-  await store.mergeList([listed()], true, 0)
+  await store.mergeList([listed()])
 })
 afterEach(() => {
   vi.useRealTimers()
@@ -81,9 +81,9 @@ test("a deletion names the admin, also if a copy showed it first, but not the me
 describe('retention', () => {
   test('a list that predates a change does not undo it', async () => {
     await change(1, { kind: 'retention', seconds: 60 })
-    await store.mergeList([listed()], true, 0)
+    await store.mergeList([listed()])
     expect((await row()).retention).toBe(60)
-    await store.mergeList([listed({ changes: 2 })], true, 0)
+    await store.mergeList([listed({ changes: 2 })])
     expect((await row()).retention).toBeUndefined()
   })
 
@@ -91,7 +91,7 @@ describe('retention', () => {
     const uris = ['/asset/1#key=a', '/asset/2', '/asset/3']
     await deliver(...uris.map((uri, at) => message(at + 1, { uris: [uri] })))
     for (const uri of uris) await store.cacheFile(uri, new Blob(['x']), 0)
-    await store.mergeList([listed({ first: 2, last: 3 })], true, 0)
+    await store.mergeList([listed({ first: 2, last: 3 })])
     await change(1, { kind: 'deleted', seq: 2 })
     expect(
       await Promise.all(uris.map(async (uri) => (await store.file(uri)) !== undefined)),

@@ -61,7 +61,7 @@ const remove = (seq: number) =>
     ],
   })
 const list = (over = {}) =>
-  store.mergeList([{ ...newConversation(ID, peer), encrypted: true, ...over }], true, 0)
+  store.mergeList([{ ...newConversation(ID, peer), encrypted: true, ...over }])
 const seqsOf = (ids: string[]) => ids.map((id) => parseInt(id.slice(-16), 16))
 const download = ({ conversation, seq, sender, messageId, body }: Message) => {
   return store.backup.addDownloads('k', 'anna', [
@@ -349,6 +349,35 @@ describe('search', () => {
     expect(parseQuery(query)!(text)).toBe(isMatch)
   })
 
+  test("its pages interleave the device's matches with the cluster's, and have each once", async () => {
+    const seqs = Array.from({ length: 260 }, (_, at) => 260 - at)
+    const isEncrypted = (seq: number) => seq % 2 === 0 || seq < 40
+    await receive(
+      ...seqs
+        .filter(isEncrypted)
+        .reverse()
+        .map((seq) => stub(seq, { text: 'needle', encryption: 'opened' })),
+    )
+    const rest = {
+      search: async (_query: string, _me: string, before = '') => {
+        const older = seqs.filter((seq) => !isEncrypted(seq) && seq < Number(before || Infinity))
+        return {
+          messages: older.slice(0, 50).map((seq) => stub(seq, { conversation: '0b'.repeat(16) })),
+          next: older.length > 50 ? String(older[49]) : null,
+          unavailable: [],
+          isIndexing: false,
+        }
+      },
+    }
+    let result = await search(store, rest, 'anna', 'needle', {})
+    const found = [...result.messages]
+    while (result.next) {
+      result = await search(store, rest, 'anna', 'needle', { after: result.next })
+      found.push(...result.messages)
+    }
+    expect(found.map(({ seq }) => seq)).toEqual(seqs)
+  })
+
   test("it returns the newest matches, and says when the cluster's part is incomplete", async () => {
     const plain = '0b'.repeat(16)
     await receive(
@@ -360,6 +389,7 @@ describe('search', () => {
     const rest = {
       search: async () => ({
         messages: [stub(2_000, { text: 'forged needle' })],
+        next: null,
         unavailable: [plain],
         isIndexing: false,
       }),
@@ -373,7 +403,9 @@ describe('search', () => {
       messages[49]?.seq,
     ]).toEqual(['incomplete', 50, 999, 446, 206])
     await expect(search(store, rest, 'anna', '…', {})).rejects.toMatchObject({ field: 'query' })
-    const indexing = { search: async () => ({ messages: [], unavailable: [], isIndexing: true }) }
+    const indexing = {
+      search: async () => ({ messages: [], next: null, unavailable: [], isIndexing: true }),
+    }
     expect(await search(store, indexing, 'anna', 'needle', {})).toMatchObject({
       server: 'incomplete',
       indexing: true,

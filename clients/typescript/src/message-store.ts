@@ -7,6 +7,7 @@
 import { messageEntryId, queueDelete, queuePut, updateActiveBackup } from './backup/queue.js'
 import type { ConversationId } from './ids.js'
 import {
+  countMentions,
   isControl,
   isUndecrypted,
   isUnread,
@@ -204,11 +205,18 @@ export async function withStoredMessages(
   if (!recent.some(({ encryption }) => encryption)) return row
   const position = Math.max(row.read, row.first - 1)
   const after = recent.filter(({ seq }) => seq > position)
-  const atLeast = after.filter((message) => isUnread(row, message, me)).length
+  const unread = after.filter((message) => isUnread(row, message, me))
+  const atLeast = unread.length
   const atMost = Math.max(0, row.last - position - after.length) + atLeast
   const earlier = row.lastMessage && (await tx.messages.get(keyOf(row.lastMessage)))
   const lastMessage = [earlier, ...recent].findLast((message) => message && !isControl(message))
-  return { ...row, lastMessage, unread: Math.max(atLeast, Math.min(row.unread, atMost)) }
+  const mentions = countMentions(unread, me)
+  return {
+    ...row,
+    lastMessage,
+    unread: Math.max(atLeast, Math.min(row.unread, atMost)),
+    mentions: atMost === atLeast ? mentions : Math.max(mentions, row.mentions),
+  }
 }
 
 export async function refreshConversation(

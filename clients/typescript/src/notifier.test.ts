@@ -58,7 +58,12 @@ function tabs() {
     load: async () => getSnapshot(),
     subscribe: (listener: () => void) => on('list', listener),
   }
-  const client = { on, conversations, userId: 'ann' as string | undefined }
+  const client = {
+    on,
+    conversations,
+    conversation: async (id: string) => rows.get(id),
+    userId: 'ann' as string | undefined,
+  }
   const options = {
     describe: ({ text }: Message) => ({ title: 'bob', body: text }),
     onError: (error: unknown) => {

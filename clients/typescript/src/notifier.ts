@@ -6,6 +6,7 @@ import type { Client } from './client.js'
 import type { ConversationId } from './ids.js'
 import {
   closeNotifications,
+  notificationData,
   showNotification,
   type NotificationContent,
   type NotificationWorker,
@@ -19,6 +20,8 @@ const BACKLOG_MS = 60_000
 /** Bounds the notifications after a reconnect: at most this many conversations in each period. */
 const BURST_CONVERSATIONS_MAX = 5
 const BURST_PERIOD_MS = 10_000
+/** The most conversations that one update looks up because the list's window lacks their entries. */
+const LOOKUPS_MAX = 20
 
 export interface NotifierOptions {
   /** Returns the notification for a conversation's newest message, or undefined to show none. */
@@ -34,7 +37,7 @@ const openLock = (id: ConversationId) => `synod-open-${id}`
 
 /** Notifies of other users' unread messages, except in muted conversations and in one that the user is looking at. For browsers only. */
 export class Notifier {
-  readonly #client: Pick<Client, 'on' | 'conversations' | 'userId'>
+  readonly #client: Pick<Client, 'on' | 'conversations' | 'conversation' | 'userId'>
   readonly #worker: NotificationWorker
   readonly #options: NotifierOptions
   readonly #listening = new AbortController()
@@ -48,7 +51,7 @@ export class Notifier {
 
   /** `worker` is a `ServiceWorkerRegistration` with an active worker. */
   constructor(
-    client: Pick<Client, 'on' | 'conversations' | 'userId'>,
+    client: Pick<Client, 'on' | 'conversations' | 'conversation' | 'userId'>,
     worker: NotificationWorker,
     options: NotifierOptions,
   ) {
@@ -116,6 +119,16 @@ export class Notifier {
         row,
       ]),
     )
+    const shown = (await this.#worker.getNotifications()).map(notificationData)
+    const needed = new Set([
+      ...messages.map(({ conversation }) => conversation),
+      ...shown.flatMap((data) => data?.conversationId ?? []),
+    ])
+    // Only the entry says whether a conversation is muted. Without it, the user is notified.
+    for (const id of [...needed].filter((id) => !rows.get(id)?.listed).slice(0, LOOKUPS_MAX)) {
+      const row = await this.#client.conversation(id).catch(() => undefined)
+      if (row) rows.set(id, row)
+    }
     await closeNotifications(this.#worker, ({ conversationId, seq }) => {
       const row = rows.get(conversationId)
       return !this.#client.userId || (row !== undefined && (row.muted || isSettled(row, seq)))

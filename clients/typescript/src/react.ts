@@ -18,13 +18,16 @@ import type {
   ClientEvents,
   ClientOptions,
   ConnectionState,
+  ConversationFilter,
   ConversationList,
+  ConversationWindow,
   Loadable,
   Observable,
   Presence,
   Timeline,
   TimelineOptions,
   TimelineSnapshot,
+  UnreadSnapshot,
   User,
 } from './types.js'
 
@@ -98,8 +101,27 @@ export function useConnection(): ConnectionState {
   return useObservable(useClient().connection)
 }
 
-export function useConversations(): ConversationList {
-  return useObservable(useClient().conversations)
+/** Returns a window on the conversations that match the filter, which may be a new object on each render. */
+export function useConversations({
+  pinned,
+  archived,
+  unread,
+}: ConversationFilter = {}): ConversationList & Pick<ConversationWindow, 'loadMore'> {
+  const client = useClient()
+  const list = useMemo(
+    () =>
+      (pinned ?? archived ?? unread) === undefined
+        ? client.conversations
+        : client.conversationList({ pinned, archived, unread }),
+    [client, pinned, archived, unread],
+  )
+  const snapshot = useObservable(list)
+  return useMemo(() => ({ ...snapshot, loadMore: list.loadMore }), [list, snapshot])
+}
+
+/** Returns the unread totals of all conversations, for a badge. */
+export function useUnread(): UnreadSnapshot {
+  return useObservable(useClient().unread)
 }
 
 /**

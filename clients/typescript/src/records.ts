@@ -194,7 +194,7 @@ export interface Conversation {
   kind: 'direct' | 'group' | 'channel'
   /** The group's name, or the other user's id. */
   title: string
-  /** Nobody is notified of joins in a channel, so its count is that of the last list fetch or `getGroup`. */
+  /** Nobody is notified of joins in a channel, so its count is that of its last fetched entry or `getGroup`. */
   memberCount: number
   /** False in a channel, unless this user is known to be an owner or admin. */
   canPost: boolean
@@ -216,6 +216,8 @@ export interface Conversation {
   unread: number
   /** The cluster stopped counting, so there may be more than `unread`. */
   unreadCapped?: boolean | undefined
+  /** How many of the unread messages mention this user. In an encrypted conversation, only those that this device has decrypted. */
+  mentions: number
   /** All other members have received the own messages up to this sequence number. */
   deliveredToAll: number
   /** All other members have read the own messages up to this sequence number, except `unreadable`. Use `deliveryState`. */
@@ -252,6 +254,10 @@ export interface Conversation {
   nextOrder: number
   /** @internal It has appeared in the cluster's conversation list, so `read` reflects the user's other devices. */
   listed?: boolean
+  /** @internal The generation of the list in which its entry was fetched; absent if that is out of date. */
+  generation?: number | undefined
+  /** @internal The last change that its fetched entry reflected. */
+  listedChanges?: number | undefined
   /** @internal The last sequence number that was delivered, and so must not be an event again. */
   announced?: number
   /** @internal When this device last received the channel's head, by the local clock. */
@@ -262,14 +268,25 @@ export interface Conversation {
   roleAsOf?: number | undefined
 }
 
-/** A connection receives a channel's messages after `last` and its changes after `lastChange`. */
-export interface ChannelHead {
+/** A connection receives the conversation's messages after `last`. Timelines fetch the earlier ones. */
+export interface Head {
   conversation: ConversationId
-  group: string
   last: number
+}
+
+/** A channel's head also skips the changes up to `lastChange`. */
+export interface ChannelHead extends Head {
+  group: string
   lastChange: number
   read: number
 }
+
+export function isChannelHead(head: Head): head is ChannelHead {
+  return 'group' in head
+}
+
+/** What a user sets on an entry of their conversation list. */
+export type ListFlags = Record<'muted' | 'pinned' | 'archived', boolean>
 
 /** An own message that the cluster has not acknowledged. */
 export interface PendingMessage {
@@ -429,6 +446,7 @@ export function newConversation(id: ConversationId, peer: Peer): Conversation {
     at: 0,
     read: 0,
     unread: 0,
+    mentions: 0,
     deliveredToAll: 0,
     readByAll: 0,
     first: 1,
@@ -454,6 +472,11 @@ export function isUnread(
   )
 }
 
+/** @internal Returns how many of the messages mention `me`. */
+export function countMentions(messages: Message[], me: string): number {
+  return messages.filter(({ mentions }) => mentions?.includes(me)).length
+}
+
 /** Applies a received message to its conversation. Idempotent. */
 export function withMessage(old: Conversation, message: Message, me: string): Conversation {
   const next = { ...old }
@@ -468,20 +491,24 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     if (isControl(message)) {
       next.lastMessage = old.lastMessage
       if (old.read === message.seq - 1 && !isUndecrypted(message)) next.read = message.seq
-    } else if (isUnread(old, message, me)) next.unread += 1
+    } else if (isUnread(old, message, me)) {
+      next.unread += 1
+      next.mentions += countMentions([message], me)
+    }
   } else if (message.seq === old.last && !isControl(message)) {
     next.lastMessage = message
   }
   return next
 }
 
-/** Advances the read cursor to `seq`, read on this or another device. It passes at least `passed` unread messages. */
-export function withRead(old: Conversation, seq: number, passed = 0): Conversation {
+/** Advances the read cursor to `seq`, read on this or another device. It passes at least `passed` unread messages, and `mentioned` mentions. */
+export function withRead(old: Conversation, seq: number, passed = 0, mentioned = 0): Conversation {
   if (seq <= old.read) return old
   // A capped count is of the newest messages, so it lacks the first ones that are read.
   if (old.unreadCapped && old.last - seq > old.unread) return { ...old, read: seq }
   const unread = Math.max(0, Math.min(old.unread - (old.unreadCapped ? 0 : passed), old.last - seq))
-  return { ...old, read: seq, unread, unreadCapped: undefined }
+  const mentions = Math.max(0, Math.min(old.mentions - mentioned, unread))
+  return { ...old, read: seq, unread, mentions, unreadCapped: undefined }
 }
 
 function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
@@ -490,29 +517,36 @@ function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
     : { ...old, kind, canPost: kind !== 'channel' || (old.role ?? 'member') !== 'member' }
 }
 
-/** Moves a channel to its head. The messages in between are unknown, so all of them count as unread, unless they may predate the user's joining. */
-export function withHead(old: Conversation, head: ChannelHead, now: number): Conversation {
-  const mayBeNewMember = old.left || (!old.listed && head.read === 0)
+/**
+ * Moves a conversation to its head. The messages in between are unknown, so until its entry is fetched
+ * all of them count as unread, unless they may predate the user's joining.
+ */
+export function withHead(old: Conversation, head: Head, now: number): Conversation {
+  const read = isChannelHead(head) ? head.read : 0
+  const mayBeNewMember = old.left || (!old.listed && read === 0)
   const added = mayBeNewMember
     ? 0
     : Math.max(0, head.last - Math.max(old.last, old.read, old.first - 1))
-  const next = {
-    ...withKind(old, 'channel'),
+  const moved = {
+    ...old,
     last: Math.max(old.last, head.last),
     unread: old.unread + added,
     left: false,
+    generation: head.last > old.last || old.left ? undefined : old.generation,
+  }
+  if (!isChannelHead(head)) return moved
+  const next = {
+    ...withRead(withKind(moved, 'channel'), read),
+    acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, read),
     headAt: now,
   }
-  if (head.lastChange === old.changes) return withRead(next, head.read)
-  return withRead(
-    {
-      ...next,
-      changes: head.lastChange,
-      lastMessage: undefined,
-      skipped: { seq: head.last, change: head.lastChange },
-    },
-    head.read,
-  )
+  if (head.lastChange === old.changes) return next
+  return {
+    ...next,
+    changes: head.lastChange,
+    skipped: { seq: head.last, change: head.lastChange },
+    ...(head.lastChange !== old.listedChanges && { lastMessage: undefined, generation: undefined }),
+  }
 }
 
 /** Sets this user's role, as it was after the change `asOf`, unless a later one is known. */
@@ -538,6 +572,15 @@ function mergedUnread(old: Conversation, listed: Conversation): number {
     0,
     Math.min(unread, listed.unread + last - listed.last, last - Math.max(old.read, listed.read)),
   )
+}
+
+/** The cluster cannot count encrypted mentions. Otherwise as for `mergedUnread`, the side that has seen more is right. */
+function mergedMentions(old: Conversation, listed: Conversation): number {
+  if (old.encrypted || listed.encrypted) return old.mentions
+  if (old.read <= listed.read && old.last <= listed.last) return listed.mentions
+  return old.listed && old.last >= listed.last
+    ? old.mentions
+    : Math.max(old.mentions, listed.mentions)
 }
 
 /** Merges an entry of the cluster's conversation list into the local one. */
@@ -577,6 +620,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read),
     unread,
+    mentions: Math.min(unread, mergedMentions(old, listed)),
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll),
     readByAll: Math.max(old.readByAll, listed.readByAll),
     unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
@@ -791,10 +835,14 @@ export function findGap(seqs: number[], last: number, first: number): number {
   return seqs.length === 0 && last >= first ? last + 1 : 0
 }
 
-/** Returns the ascending `messages` after their newest gap. */
-export function afterLastGap(messages: Message[]): Message[] {
-  const newest = messages.at(-1)?.seq ?? 0
-  return messages.filter(({ seq }, at) => newest - seq === messages.length - 1 - at)
+/** Splits ascending `messages` at their gaps. `next` returns the `seq` that follows one. */
+export function splitAtGaps(messages: Message[], next: (seq: number) => number): Message[][] {
+  const ranges: Message[][] = []
+  for (const [at, message] of messages.entries()) {
+    if (at > 0 && message.seq === next(messages[at - 1]!.seq)) ranges.at(-1)!.push(message)
+    else ranges.push([message])
+  }
+  return ranges
 }
 
 /**

@@ -27,12 +27,15 @@ import {
   unreachable,
   type FetchOptions,
 } from './http.js'
-import type { Peer } from './ids.js'
+import type { ConversationId, Peer } from './ids.js'
 import { toJson } from './json.js'
 import type { ByteSource } from './keys/file.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
+import { filterQuery } from './list/keys.js'
+import { LIST_PAGE_SIZE } from './list/state.js'
 import { sanitizeMentions } from './mentions.js'
 import type { Network } from './network.js'
+import type { ProfileRow } from './profiles/store.js'
 import {
   newConversation,
   toAttachments,
@@ -44,6 +47,7 @@ import {
 } from './records.js'
 import type { Session, Store } from './store.js'
 import type {
+  ConversationFilter,
   Device,
   Group,
   SessionTokens,
@@ -51,6 +55,8 @@ import type {
   ThreadPageOptions,
   TokenProvider,
   TokenRequest,
+  UnreadTotal,
+  User,
 } from './types.js'
 
 export interface RestOptions {
@@ -82,17 +88,38 @@ const OFFSET_RETRY_DELAY_MS = 3_000
 /** How long the cluster's size limit is used before it is fetched again. */
 const UPLOAD_LIMIT_TTL_MS = 10_000
 const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
-/** The most conversations to list. Others appear when their messages arrive. */
-const LISTED_MAX = 1_000
 const LIST_PAGE_MAX = 100
-/** A page can be short, or empty, and still have a successor. So their number is limited too. */
-const LIST_PAGES_MAX = 110
+/** The peer, the last sender and the users whom that message mentions. */
+const ENTRY_PROFILES_MAX = 6
+/** The cluster's limit for the ids of a page that are unavailable. */
+const LIST_IDS_MAX = 10_000
 const HISTORY_PAGE_MAX = 100
 /** A node ends a page at 512 KiB of content, which JSON's escapes can make six times as long. */
 const RESPONSE_BYTES_MAX = 16 << 20
 
 /** Problem codes that mean that a conversation has no keys. */
 const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
+/** Problem codes that mean that a conversation is not, or no longer, the user's. */
+const NOT_LISTED_CODES = new Set(['no_such_conversation', 'not_a_member'])
+
+/** Asks for a page of the list, or with `since` for its changes. */
+export interface ListQuery {
+  filter?: ConversationFilter
+  after?: string
+  since?: string
+  limit?: number
+}
+
+export interface ListResponse {
+  entries: Conversation[]
+  profiles: ProfileRow[]
+  removed: ConversationId[]
+  /** The conversations that may be missing because their shard is unavailable. */
+  unavailable: ConversationId[]
+  /** Null on the last page. A page can be empty and still have a successor. */
+  next: string | null
+  token: string
+}
 
 /** `baseUrl` defaults to the client's. */
 type RequestOptions = RequestInit & Pick<FetchOptions, 'timeoutMs'> & { baseUrl?: string }
@@ -290,47 +317,77 @@ export class RestClient {
     }
   }
 
-  async conversations(
+  conversations(
+    { filter = {}, after, since, limit = LIST_PAGE_SIZE }: ListQuery,
     me: string,
-  ): Promise<{ all: Conversation[]; complete: boolean; unavailable: boolean }> {
-    const all: Conversation[] = []
-    let unavailable = false
-    let after: string | null = ''
-    for (
-      let pages = 0;
-      after !== null && all.length < LISTED_MAX && pages < LIST_PAGES_MAX;
-      pages += 1
-    ) {
-      after = await this.#get(
-        `/v1/conversations?limit=${LIST_PAGE_MAX}${after && `&after=${after}`}`,
-        (page: ListPage): string | null => {
-          all.push(
-            ...page.conversations.slice(0, LISTED_MAX).map((entry) => toConversation(entry, me)),
-          )
-          if (page.unavailable?.length) unavailable = true
-          return typeof page.next_after === 'string' ? page.next_after : null
-        },
-      )
-    }
-    return { all, complete: after === null && !unavailable, unavailable }
+  ): Promise<ListResponse> {
+    const query = new URLSearchParams(filterQuery(filter))
+    query.set('limit', String(limit))
+    if (after) query.set('after', after)
+    if (since) query.set('since', since)
+    const requestedAt = Date.now()
+    return this.#get(`/v1/conversations?${query}`, (page: ListPage) =>
+      toListResponse(page, me, requestedAt),
+    )
   }
 
-  /** `unavailable` lists the conversations that were not searched. If `isIndexing`, older messages were not searched. */
+  /** Returns one entry of the list; undefined if the user has no such conversation. */
+  async conversation(id: ConversationId, me: string): Promise<ListResponse | undefined> {
+    const requestedAt = Date.now()
+    try {
+      return await this.#get(
+        `/v1/conversations/${pathSegment('id', id)}`,
+        (entry: JsonConversation) => {
+          if (entry.conversationId !== id) throw new RangeError('it is another conversation')
+          return toListResponse({ conversations: [entry] }, me, requestedAt)
+        },
+      )
+    } catch (error) {
+      if (error instanceof SynodError && NOT_LISTED_CODES.has(error.code)) return undefined
+      throw error
+    }
+  }
+
+  unread(): Promise<UnreadTotal> {
+    return this.#get('/v1/unread', ({ messages, conversations, capped }: Partial<UnreadTotal>) => ({
+      messages: boundCount(messages),
+      conversations: boundCount(conversations),
+      capped: capped === true,
+    }))
+  }
+
+  /** Returns the profiles of up to 100 users. Those who do not exist are left out, and if `unavailable` possibly others. */
+  users(ids: string[]): Promise<{ users: User[]; unavailable: boolean }> {
+    return this.#get(
+      `/v1/users?${new URLSearchParams(ids.map((id) => ['id', id]))}`,
+      ({ users, unavailable }: { users: User[]; unavailable?: boolean }) => ({
+        users: users.filter(({ userId }) => ids.includes(userId)),
+        unavailable: unavailable === true,
+      }),
+    )
+  }
+
+  /**
+   * `next` is the `before` of the next page. `unavailable` lists the conversations that were not searched.
+   * If `isIndexing`, older messages were not searched.
+   */
   async search(
     query: string,
     me: string,
-  ): Promise<{ messages: Message[]; unavailable: string[]; isIndexing: boolean }> {
-    const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}`
-    return this.#get(
-      path,
-      (page: MessagePage & { unavailable?: string[]; incomplete: boolean }) => {
-        return {
-          messages: toMessages(page, me),
-          unavailable: page.unavailable?.map(boundId) ?? [],
-          isIndexing: page.incomplete,
-        }
-      },
-    )
+    before = '',
+  ): Promise<{
+    messages: Message[]
+    next: string | null
+    unavailable: string[]
+    isIndexing: boolean
+  }> {
+    const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}${before && `&before=${encodeURIComponent(before)}`}`
+    return this.#get(path, (page: SearchPage) => ({
+      messages: toMessages(page, me),
+      next: typeof page.next_before === 'string' ? page.next_before : null,
+      unavailable: page.unavailable?.map(boundId) ?? [],
+      isIndexing: page.incomplete,
+    }))
   }
 
   /** Returns a page of messages before or around an existing one. Encrypted messages have no content. */
@@ -788,14 +845,23 @@ interface JsonConversation {
   unreadCapped?: boolean
   pinned?: boolean
   archived?: boolean
+  mentions?: number
+  profiles?: User[]
 }
 interface MessagePage {
   messages: { payload: JsonMessage[] }[]
 }
 interface ListPage {
   conversations: JsonConversation[]
-  unavailable?: unknown[]
-  next_after: string | null
+  removed?: string[]
+  unavailable?: { conversationId: string }[]
+  next_after?: string | null
+  token?: string
+}
+interface SearchPage extends MessagePage {
+  next_before?: string | null
+  unavailable?: string[]
+  incomplete: boolean
 }
 
 function toMessage(from: JsonMessage, me: string): Message {
@@ -853,6 +919,28 @@ function toMessages({ messages }: MessagePage, me: string): Message[] {
   return messages.flatMap(({ payload }) => payload).map((message) => toMessage(message, me))
 }
 
+function toListResponse(page: ListPage, me: string, fetchedAt: number): ListResponse {
+  const entries = page.conversations.slice(0, LIST_PAGE_MAX)
+  const profiles = new Map<string, ProfileRow>()
+  for (const entry of entries) {
+    for (const user of entry.profiles?.slice(0, ENTRY_PROFILES_MAX) ?? []) {
+      const userId = boundId(user.userId)
+      profiles.set(userId, { userId, profile: { ...user, userId }, fetchedAt })
+    }
+  }
+  return {
+    entries: entries.map((entry) => toConversation(entry, me)),
+    profiles: [...profiles.values()],
+    removed: page.removed?.slice(0, LIST_IDS_MAX).map(checkConversationId) ?? [],
+    unavailable:
+      page.unavailable
+        ?.slice(0, LIST_IDS_MAX)
+        .map(({ conversationId }) => checkConversationId(conversationId)) ?? [],
+    next: typeof page.next_after === 'string' ? page.next_after : null,
+    token: typeof page.token === 'string' ? page.token : '',
+  }
+}
+
 function toConversation(entry: JsonConversation, me: string): Conversation {
   const lastMessage = entry.lastMessage
   const own = lastMessage?.senderId === me ? lastMessage : undefined
@@ -877,6 +965,7 @@ function toConversation(entry: JsonConversation, me: string): Conversation {
     ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}),
     read: boundCount(entry.read),
     unread: boundCount(entry.unread),
+    mentions: boundCount(entry.mentions),
     first: boundCount(entry.expiredUpTo) + 1,
     deliveredToAll: own?.delivered ? boundCount(own.sequence) : 0,
     readByAll: own?.read ? boundCount(own.sequence) : 0,

@@ -3,23 +3,35 @@
 // messages from the newest, one chunk per transaction, and keeps only the best matches.
 
 import { invalid, SynodError } from './errors.js'
+import { cursorOf } from './list/state.js'
 import { isControl, isReadable, type Conversation, type Message } from './records.js'
 import type { RestClient } from './rest.js'
 import { throwIfAborted } from './runtime.js'
 import type { Store } from './store.js'
 import { parseQuery } from './tokenizer.js'
-import type { SearchOptions, SearchResult } from './types.js'
+import type { SearchCursor, SearchOptions, SearchResult } from './types.js'
 
 const RESULTS_MAX = 50
 /** The cluster's limit. */
 const QUERY_CHARS_MAX = 256
+
+type Position = SearchCursor['last']
+
+const NEWEST: Position = { at: Number.MAX_SAFE_INTEGER, conversation: '', seq: 0 }
+
+/** Orders matches, newest first. */
+function compare(a: Position, b: Position): number {
+  return b.at - a.at || b.conversation.localeCompare(a.conversation) || b.seq - a.seq
+}
+
+const nameOf = ({ conversation, seq }: Position) => `${conversation}-${seq}`
 
 export async function search(
   store: Store,
   rest: Pick<RestClient, 'search'>,
   me: string,
   query: string,
-  { deviceOnly, signal }: SearchOptions,
+  { deviceOnly, signal, after }: SearchOptions,
 ): Promise<SearchResult> {
   const matches =
     typeof query === 'string' && [...query].length <= QUERY_CHARS_MAX
@@ -29,7 +41,16 @@ export async function search(
     throw invalid('query', `must contain a word, and have at most ${QUERY_CHARS_MAX} characters`)
   let found: Message[] = []
   const keep = (more: Message[]) => {
-    found = [...found, ...more].sort((a, b) => b.at - a.at || b.seq - a.seq).slice(0, RESULTS_MAX)
+    found = [...found, ...more].sort(compare).slice(0, RESULTS_MAX)
+  }
+  /** Returns the matches, and a cursor if they fill the page or the cluster `hasMore`. */
+  const page = (
+    position: Omit<SearchCursor, 'last'> = after ?? { before: '', returned: [] },
+    hasMore = false,
+  ): Pick<SearchResult, 'messages' | 'next'> => {
+    if (found.length < RESULTS_MAX && !hasMore) return { messages: found }
+    const { at, conversation, seq } = found.at(-1) ?? after?.last ?? NEWEST
+    return { messages: found, next: { ...position, last: { at, conversation, seq } } }
   }
   const scan = async (conversations: Conversation[]) => {
     for (const { id } of conversations) {
@@ -38,7 +59,11 @@ export async function search(
         const chunk = await store.messageChunk(id, before)
         keep(
           chunk.filter(
-            (message) => isReadable(message) && !isControl(message) && matches(message.text),
+            (message) =>
+              isReadable(message) &&
+              !isControl(message) &&
+              compare(after?.last ?? NEWEST, message) < 0 &&
+              matches(message.text),
           ),
         )
         const oldest = chunk.at(-1)
@@ -52,14 +77,20 @@ export async function search(
   // After a rewritten history, only the request shows that a conversation was encrypted.
   const isEncrypted = (row: Conversation) => row.encrypted || row.encryptionRequested
   const plain = rows.filter((row) => !isEncrypted(row))
-  // The cluster would learn the words, and have nothing to search.
-  if (!deviceOnly && rows.length > 0 && plain.length === 0 && (await store.isListSynced())) {
+  // The cluster would learn the words, and have nothing to search. Only the whole list can show that.
+  const isWholeList = cursorOf(await store.listState(), {}).after === null
+  if (!deviceOnly && isWholeList && rows.length > 0 && plain.length === 0) {
     await scan(rows)
-    return { messages: found, server: 'complete' }
+    return { ...page(), server: 'complete' }
   }
+  if (!deviceOnly && after?.before === null) {
+    await scan(rows.filter(isEncrypted))
+    return { ...page(), server: 'complete' }
+  }
+  const before = after?.before ?? ''
   const request = deviceOnly
     ? undefined
-    : rest.search(query, me).catch((error: unknown) => {
+    : rest.search(query, me, before).catch((error: unknown) => {
         if (error instanceof SynodError) return error
         throw error
       })
@@ -67,14 +98,23 @@ export async function search(
   if (!response || response instanceof SynodError) {
     await scan(plain)
     return response
-      ? { messages: found, server: 'unavailable', error: response }
-      : { messages: found, server: 'skipped' }
+      ? { ...page(), server: 'unavailable', error: response }
+      : { ...page(), server: 'skipped' }
   }
   const unavailable = new Set(response.unavailable)
   await scan(plain.filter(({ id }) => unavailable.has(id)))
   // Nothing authenticates what a node claims to have found in an encrypted conversation.
   const scanned = new Set([...unavailable, ...rows.filter(isEncrypted).map(({ id }) => id)])
-  keep(response.messages.filter(({ conversation }) => !scanned.has(conversation)))
-  if (response.isIndexing) return { messages: found, server: 'incomplete', indexing: true }
-  return { messages: found, server: unavailable.size === 0 ? 'complete' : 'incomplete' }
+  const hits = response.messages.filter(({ conversation }) => !scanned.has(conversation))
+  const returned = new Set(after?.returned)
+  // The cluster's next page may have matches that are newer than the device's older ones.
+  const oldest = response.messages.at(-1)
+  if (response.next !== null && oldest) found = found.filter(({ at }) => at >= oldest.at)
+  keep(hits.filter((hit) => !returned.has(nameOf(hit))))
+  for (const message of found) returned.add(nameOf(message))
+  const result = hits.every((hit) => returned.has(nameOf(hit)))
+    ? page({ before: response.next, returned: [] }, response.next !== null)
+    : page({ before, returned: hits.map(nameOf).filter((name) => returned.has(name)) })
+  if (response.isIndexing) return { ...result, server: 'incomplete', indexing: true }
+  return { ...result, server: unavailable.size === 0 ? 'complete' : 'incomplete' }
 }

@@ -320,7 +320,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
   test('expired messages are deleted when the list or a page reports them', async () => {
     await record({ type: 'messages', messages: [1, 2, 3, 4, 5].map((seq) => message(seq)) })
     const row = (await store.conversation(A))!
-    await store.mergeList([{ ...row, first: 3 }], true, 0)
+    await store.mergeList([{ ...row, first: 3 }])
     expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([3, 4, 5])
     await record({
       type: 'messages',
@@ -329,7 +329,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     })
     expect((await store.latestMessages(A, 9)).map((one) => one.seq)).toEqual([5])
     const { lastMessage: _, ...all } = row
-    await store.mergeList([{ ...all, first: 6 }], true, 0)
+    await store.mergeList([{ ...all, first: 6 }])
     expect(await store.latestMessages(A, 9)).toEqual([])
     expect((await store.conversation(A))?.lastMessage).toBeUndefined()
   })
@@ -338,18 +338,14 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await record({ type: 'messages', messages: [message(1)] })
     const listed = (await store.conversation(A))!
     await record({ type: 'changes', changes: [change(1, { kind: 'reacted', seq: 1, text: '+1' })] })
-    await store.mergeList([listed], true, 0)
+    await store.mergeList([listed])
     expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
   })
 
   test('a list that lags too far to be updated does not store its last message', async () => {
-    await store.mergeList([{ ...newConversation(A, bob), last: 1 }], true, 0)
+    await store.mergeList([{ ...newConversation(A, bob), last: 1 }])
     await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
-    await store.mergeList(
-      [{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }],
-      true,
-      0,
-    )
+    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }])
     expect(await store.latestMessages(A, 9)).toEqual([])
     expect((await store.conversation(A))?.lastMessage).toBeUndefined()
   })
@@ -362,29 +358,21 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
         change(2, { kind: 'edited', seq: 1, text: 'new' }),
       ],
     })
-    await store.mergeList(
-      [
-        {
-          ...newConversation(A, bob),
-          last: 1,
-          changes: 1,
-          lastMessage: message(1, { text: 'listed', edits: 1 }),
-        },
-      ],
-      true,
-      0,
-    )
+    await store.mergeList([
+      {
+        ...newConversation(A, bob),
+        last: 1,
+        changes: 1,
+        lastMessage: message(1, { text: 'listed', edits: 1 }),
+      },
+    ])
     expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 2 }])
     expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
   })
 
   test('the first list gets a deletion that follows a change which it lacks', async () => {
     await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
-    await store.mergeList(
-      [{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }],
-      true,
-      0,
-    )
+    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }])
     expect(await store.conversation(A)).toMatchObject({
       changes: 0,
       lastMessage: { deleted: true, text: '' },
@@ -570,11 +558,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
       (await record(entry)).updates.flatMap(({ type, event }) =>
         type === 'message' ? [event.message.seq] : [],
       )
-    await store.mergeList(
-      [{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }],
-      true,
-      0,
-    )
+    await store.mergeList([{ ...newConversation(A, bob), last: 3, lastMessage: message(3) }])
     expect(
       await events({
         type: 'messages',

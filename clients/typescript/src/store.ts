@@ -11,14 +11,19 @@ import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
+import { MEMBERSHIP, withoutHistory, type StoredIdentity, type StoredGroup } from './keys/index.js'
+import { EXPIRING, UNCONFIRMED } from './list/keys.js'
+import { cursorOf, isCurrent, isKnown, isLoaded, type ListState } from './list/state.js'
 import {
-  hideUnexpectedPlaintext,
-  MEMBERSHIP,
-  withoutHistory,
-  type StoredIdentity,
-  type StoredGroup,
-} from './keys/index.js'
-import { ProfileStore } from './profiles/store.js'
+  applyLeft,
+  mergeList,
+  readIndexed,
+  readMatching,
+  readState,
+  type ListContext,
+  type MergedEntry,
+} from './list/store.js'
+import { ProfileStore, type ProfileRow } from './profiles/store.js'
 import {
   expireBefore,
   forgetBefore,
@@ -37,6 +42,8 @@ import {
 } from './recent-changes.js'
 import {
   CACHED_FILE_BYTES_MAX,
+  countMentions,
+  isChannelHead,
   toStoredMessage,
   hasDiverged,
   isControl,
@@ -51,7 +58,8 @@ import {
   withOwnPeer,
   withRead,
   type Change,
-  type ChannelHead,
+  type Head,
+  type ListFlags,
   type Conversation,
   type Message,
   type OutgoingMessage,
@@ -80,14 +88,17 @@ import {
   type StoreUpdate,
   type Tables,
 } from './tables.js'
-import type { Group, Role } from './types.js'
+import type { ConversationFilter, Group, Role, UnreadTotal } from './types.js'
 import { ContactStore, refreshWarnings } from './verification/store.js'
 import { encodeBody } from './wire.js'
 
 export type { Session, StoreUpdate } from './tables.js'
 
-/** What a user sets on an entry of their conversation list. */
-export type ListFlag = 'muted' | 'pinned' | 'archived'
+/** The newest `limit` conversations that match `filter`. */
+interface ListQuery {
+  filter: ConversationFilter
+  limit: number
+}
 
 interface Outbox {
   messages: OutgoingMessage[]
@@ -98,9 +109,9 @@ interface Outbox {
 const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'retention'])
 /** Capacity of the offline file cache; the oldest file is evicted first. */
 const FILES_MAX = 200
-/** Upper bound on how far the cluster's conversation list lags behind. */
-const LIST_LAG_MS = 60_000
-/** The most messages that one read subtracts from the unread count one by one. The next list corrects the rest. */
+/** The groups with the shortest retention periods decide how often the device looks for expired messages. */
+const EXPIRING_MAX = 100
+/** The most messages that one read subtracts from the unread count one by one. The conversation's entry corrects the rest. */
 const COUNTED_MAX = 1_000
 /** The most changes that a timeline has. Any user can rename a group without end. */
 const TIMELINE_CHANGES_MAX = 1_000
@@ -111,6 +122,7 @@ export class Store {
   readonly #run: RunTransaction = (mode, body) =>
     this.storage.transaction(mode, (tx) => body(openTables(tx)))
   readonly #recent = new RecentChanges()
+  #isIndexed = false
   readonly backup = new BackupStore(this.#run)
   readonly contacts = new ContactStore(this.#run)
   readonly profiles = new ProfileStore(this.#run)
@@ -147,8 +159,14 @@ export class Store {
   signIn(session: Session): Promise<void> {
     return this.#run('durable', async (tx) => {
       const installation = await tx.meta.get('installation')
-      if ((await tx.meta.get('owner')) !== session.user) await tx.clear()
-      else await adoptOutbox(tx)
+      if ((await tx.meta.get('owner')) === session.user) await adoptOutbox(tx)
+      else {
+        await tx.clear()
+        await tx.meta.put('listIndexed', true)
+      }
+      // The new device gets no changes from before it existed, and has yet to join the encrypted conversations.
+      const list = await tx.meta.get('list')
+      if (list) await tx.meta.put('list', { ...list, token: '' })
       // The keys belong to the previous device.
       await tx.keys.forEach(ALL_KEYS, (row) =>
         'note' in row && row.note.sealedFrom > 0
@@ -160,6 +178,7 @@ export class Store {
         tx.meta.put('session', session),
         tx.meta.put('owner', session.user),
         tx.meta.delete('resume'),
+        tx.meta.delete('encryptedScan'),
       ])
     })
   }
@@ -178,6 +197,7 @@ export class Store {
     return this.#run('durable', (tx) => tx.clear())
   }
 
+  /** Reads every stored conversation. Anything that runs often uses the index instead. */
   conversations(): Promise<Conversation[]> {
     return this.#run('read', (tx) => tx.conversations.getAll())
   }
@@ -185,9 +205,85 @@ export class Store {
     return this.#run('read', (tx) => tx.conversations.get(id))
   }
 
-  /** Whether the cluster's conversation list has ever been merged. */
-  async isListSynced(): Promise<boolean> {
-    return (await this.#run('read', (tx) => tx.meta.get('listSynced'))) ?? false
+  /** Returns those of the conversations that are stored. */
+  async someConversations(ids: Iterable<ConversationId>): Promise<Conversation[]> {
+    const unique = [...new Set(ids)]
+    if (unique.length === 0) return []
+    const rows = await this.#run('read', (tx) => Promise.all(unique.map(tx.conversations.get)))
+    return rows.filter((row) => row !== undefined)
+  }
+
+  listState(): Promise<ListState> {
+    return this.#run('read', readState)
+  }
+
+  /**
+   * Reads all that a window on the list shows, in one transaction. `rows` reach down to the filter's
+   * cursor, or to the time `since` if that is earlier.
+   */
+  listWindow({ filter, limit, since, pinned }: ListQuery & { since: number; pinned?: ListQuery }) {
+    return this.#readIndex(async (tx) => {
+      const list = await readState(tx)
+      const floor = isLoaded(list) ? Math.min(since, cursorOf(list, filter).floor) : 0
+      const [rows, pinnedRows, outbox] = await Promise.all([
+        readMatching(tx, filter, floor, limit),
+        pinned ? readMatching(tx, pinned.filter, 0, pinned.limit) : [],
+        readOutbox(tx),
+      ])
+      return { list, rows, pinnedRows, outbox }
+    })
+  }
+
+  /** Returns the stored conversations that have unread messages, newest first. */
+  unreadConversations(): Promise<Conversation[]> {
+    return this.#readIndex((tx) => readMatching(tx, { unread: true }, 0))
+  }
+
+  /** Returns the groups with the shortest retention periods. */
+  expiringGroups(): Promise<Conversation[]> {
+    return this.#readIndex((tx) => readIndexed(tx, [EXPIRING], EXPIRING_MAX))
+  }
+
+  /** Returns the conversations in which the user has read more than the cluster is known to have stored. */
+  unconfirmedReads(): Promise<Conversation[]> {
+    return this.#readIndex((tx) => readIndexed(tx, [UNCONFIRMED]))
+  }
+
+  /** Runs a read that needs the index, which a store of version 0.1 gets first. */
+  async #readIndex<T>(body: (tx: Tables) => Promise<T>): Promise<T> {
+    const isLegacy = async (tx: Tables) =>
+      !(await tx.meta.get('listIndexed')) && (await tx.meta.get('owner')) !== undefined
+    if (!this.#isIndexed && (await this.#run('read', isLegacy))) {
+      await this.#run('write', async (tx) => {
+        if (!(await isLegacy(tx))) return
+        await tx.conversations.reindex()
+        await tx.meta.put('listIndexed', true)
+      })
+    }
+    this.#isIndexed = true
+    return this.#run('read', body)
+  }
+
+  /** Returns the total that the cluster last reported. */
+  unreadTotal(): Promise<UnreadTotal | undefined> {
+    return this.#run('read', (tx) => tx.meta.get('unreadTotal'))
+  }
+  saveUnreadTotal(me: string, total: UnreadTotal, isStale: () => boolean): Promise<void> {
+    return this.#run('write', async (tx) => {
+      if ((await tx.meta.get('owner')) === me && !isStale()) await tx.meta.put('unreadTotal', total)
+    })
+  }
+
+  /** Returns the `after` with which the search for encrypted conversations continues; null at its end. */
+  async encryptedScan(): Promise<string | null> {
+    const after = await this.#run('read', (tx) => tx.meta.get('encryptedScan'))
+    return after === undefined ? '' : after
+  }
+  saveEncryptedScan(me: string, after: string | null, isStale: () => boolean): Promise<void> {
+    return this.#run('write', async (tx) => {
+      if ((await tx.meta.get('owner')) === me && !isStale())
+        await tx.meta.put('encryptedScan', after)
+    })
   }
 
   /** Returns the newest `limit` stored messages below sequence number `before`, ascending. */
@@ -204,25 +300,26 @@ export class Store {
   ) {
     return this.#run('read', async (tx) => {
       const row = await tx.conversations.get(id)
-      const [messages, changes, outbox, isListSynced] = await Promise.all([
+      const [messages, changes, outbox, list] = await Promise.all([
         newestMessages(tx, id, Math.min(before, (row?.last ?? 0) + 1), limitFor(row), skipped),
         tx.changes.getAll(between(id, 0, Infinity), TIMELINE_CHANGES_MAX),
         readOutbox(tx),
-        tx.meta.get('listSynced'),
+        readState(tx),
       ])
       const threads = await tx.threads.getAll(between(id, messages[0]?.seq ?? Infinity, before))
-      return { row, messages, threads, changes, outbox, isListSynced }
+      return { row, messages, threads, changes, outbox, ...entryStatus(list, id, row) }
     })
   }
 
   /** Reads all that the view of a thread shows, in one transaction. */
   thread(id: ConversationId, root: number) {
     return this.#run('read', async (tx) => {
-      const [rootMessage, indexed, outbox, isListSynced] = await Promise.all([
+      const [row, rootMessage, indexed, outbox, list] = await Promise.all([
+        tx.conversations.get(id),
         tx.messages.get(numbered(id, root)),
         tx.threads.get(numbered(id, root)),
         readOutbox(tx),
-        tx.meta.get('listSynced'),
+        readState(tx),
       ])
       const replies = await Promise.all(
         indexed?.replies.map((seq) => tx.messages.get(numbered(id, seq))) ?? [],
@@ -231,7 +328,7 @@ export class Store {
         rootMessage,
         replies: replies.filter((reply) => reply !== undefined),
         outbox,
-        isListSynced,
+        ...entryStatus(list, id, row),
       }
     })
   }
@@ -406,7 +503,7 @@ export class Store {
     id: ConversationId,
     fields: Pick<
       Partial<Conversation>,
-      ListFlag | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'
+      keyof ListFlags | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'
     >,
   ): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
@@ -494,56 +591,25 @@ export class Store {
     })
   }
 
-  /**
-   * Merges the cluster's conversation list. A group missing from a complete list is marked as left,
-   * unless it is too recent to be listed. For `isStale`, see `record`.
-   */
+  /** Merges entries of the cluster's conversation list, and the profiles that came with them. For `isStale`, see `record`. */
   mergeList(
-    all: Conversation[],
-    complete: boolean,
-    now: number,
+    entries: Conversation[],
+    { profiles = [], ...context }: ListContext & { profiles?: ProfileRow[] } = {},
     isStale = () => false,
-  ): Promise<StoreUpdate[]> {
+  ): Promise<{ updates: StoreUpdate[]; merged: MergedEntry[] }> {
     return this.#run('write', async (tx) => {
-      const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
       const me = await tx.meta.get('owner')
-      if (!me || isStale()) return []
-      for (const row of all.map((listed) => this.#recent.applyToListed(listed))) {
-        const old = local.get(row.id)
-        const listed =
-          row.lastMessage && !row.lastMessage.encryption
-            ? hideUnexpectedPlaintext(
-                row.lastMessage,
-                (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined,
-              )
-            : row.lastMessage
-        // Applied changes, and those that a channel skips, are not sent again to correct an outdated copy.
-        const mayBeStale = row.kind === 'channel' || row.changes < (old?.changes ?? 0)
-        const lastMessage = listed && !mayBeStale ? await putMessage(tx, listed) : listed
-        await expireBefore(tx, row.id, row.first)
-        let conversation = withListed(old ?? newConversation(row.id, row.peer), {
-          ...row,
-          lastMessage,
+      if (!me || isStale()) return { updates: [], merged: [] }
+      const listed = entries.map((entry) => this.#recent.applyToListed(entry))
+      const merged = await mergeList(tx, me, listed, context)
+      if (profiles.length > 0) {
+        await this.profiles.putPartial(tx, profiles)
+        tx.updates.push({
+          type: 'profiles',
+          event: { users: profiles.map(({ userId }) => userId) },
         })
-        const needsCorrection =
-          conversation.unread > 0 ||
-          (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
-        if (conversation.encrypted && needsCorrection)
-          conversation = await withStoredMessages(tx, conversation, me)
-        await tx.conversations.put(conversation)
-        if (!old || old.left)
-          tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
-        local.delete(row.id)
       }
-      const gone = complete
-        ? [...local.values()].filter(
-            (row) =>
-              row.peer.kind === 'group' && Math.max(row.at, row.headAt ?? 0) < now - LIST_LAG_MS,
-          )
-        : []
-      for (const row of gone) await applyLeft(tx, row.id)
-      await tx.meta.put('listSynced', true)
-      return tx.updates
+      return { updates: tx.updates, merged }
     })
   }
 
@@ -578,6 +644,10 @@ export class Store {
       },
     )
   }
+}
+
+function entryStatus(list: ListState, id: ConversationId, row: Conversation | undefined) {
+  return { isCurrent: isCurrent(list, id, row), isKnown: isKnown(list, id, row) }
 }
 
 async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promise<void> {
@@ -657,6 +727,8 @@ async function applyRecord(
     case 'heads':
       for (const head of entry.heads) await applyHead(tx, head, entry.at)
       return
+    case 'listFlags':
+      return updateConversation(tx, entry.conversation, (old) => ({ ...old, ...entry.flags }))
     case 'stored':
       return applyStored(tx, entry, me, rewritten)
     case 'tried':
@@ -693,17 +765,18 @@ async function applyRecord(
 }
 
 /**
- * Applies a channel's head. Changes that it skips may have edited or deleted any stored message, so
+ * Applies a head. Changes that a channel's head skips may have edited or deleted any stored message, so
  * all of them are then discarded, to be fetched again. The outbox is not affected.
  */
-async function applyHead(tx: Tables, head: ChannelHead, now: number): Promise<void> {
+async function applyHead(tx: Tables, head: Head, now: number): Promise<void> {
   const old = await tx.conversations.get(head.conversation)
-  if (head.lastChange !== old?.changes) await forgetBefore(tx, head.conversation, Infinity)
-  const conversation = withHead(
-    old ?? newConversation(head.conversation, group(head.group)),
-    head,
-    now,
-  )
+  let row = old
+  if (isChannelHead(head)) {
+    if (head.lastChange !== old?.changes) await forgetBefore(tx, head.conversation, Infinity)
+    row ??= newConversation(head.conversation, group(head.group))
+  }
+  if (!row) return // Only its entry names the peer.
+  const conversation = withHead(row, head, now)
   await tx.conversations.put(conversation)
   if (!old || old.left)
     tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
@@ -729,14 +802,6 @@ async function applyFailed(
       role: undefined,
       roleAsOf: undefined,
     }))
-}
-
-async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
-  const row = await tx.conversations.get(id)
-  if (!row || row.left) return
-  const conversation = { ...row, left: true, role: undefined, roleAsOf: undefined }
-  await tx.conversations.put(conversation)
-  tx.updates.push({ type: 'conversation', event: { type: 'left', conversation } })
 }
 
 async function applyStatus(
@@ -773,9 +838,11 @@ async function applyRead(
         between(conversation, Math.max(old.read, seq - COUNTED_MAX) + 1, seq + 1),
       )
     : []
-  const advanced = withRead(old, seq, passed.filter((message) => isUnread(old, message, me)).length)
+  const unread = passed.filter((message) => isUnread(old, message, me))
+  const isInexact = isPartial && passed.length < seq - Math.max(old.read, old.first - 1)
   const row = {
-    ...advanced,
+    ...withRead(old, seq, unread.length, countMentions(unread, me)),
+    ...(isInexact && acknowledged && { generation: undefined }),
     ...(acknowledged && { acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, seq) }),
   }
   await tx.conversations.put(
@@ -986,9 +1053,18 @@ async function applyChange(
       await updateConversation(tx, conversation, (row) =>
         row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row,
       )
+      if (row && isUnread(row, old, me)) {
+        const added = countMentions([now], me) - countMentions([old], me)
+        // An entry that reflects the change has counted it.
+        if (added !== 0 && (row.encrypted || change.number > (row.listedChanges ?? 0)))
+          await updateConversation(tx, conversation, (row) => ({
+            ...row,
+            mentions: Math.max(0, row.mentions + added),
+          }))
+      }
       if (row && now.deleted && isUnread(row, old, me)) {
         // The cluster's list may already reflect the deletion, so stored messages are a lower bound. Some of
-        // them may predate this user's joining, so they never raise the count. The next list corrects a large one.
+        // them may predate this user's joining, so they never raise the count. The next entry corrects a large one.
         const stored =
           row.unread > CHUNK_ROWS
             ? []
@@ -1004,16 +1080,17 @@ async function applyChange(
     } else if (!old && row?.lastMessage?.seq === what.seq) {
       await tx.conversations.put({ ...row, lastMessage: withChange(row.lastMessage, change) }) // A channel's preview is not a stored message.
     }
+    // Only the cluster knows whether a message that is not stored was counted.
+    const mayBeCounted = row && !old && what.kind !== 'reacted' && what.seq > row.read
+    if (mayBeCounted && row.unread > 0 && change.number > (row.listedChanges ?? 0))
+      await updateConversation(tx, conversation, (row) => ({ ...row, generation: undefined }))
     if (what.kind === 'deleted') await onDeleted(tx, { conversation, seq: what.seq }, old)
     if (old?.relation) await refreshConversation(tx, conversation, me)
   } else if (TIMELINE_CHANGE_KINDS.has(what.kind)) {
     await tx.changes.put(change)
     if (row) {
       const changed = withGroupChange(row, change, me)
-      // A group's title is updated from the list.
-      await tx.conversations.put(
-        row.kind === 'channel' ? changed : { ...changed, title: row.title },
-      )
+      await tx.conversations.put(changed)
       tx.updates.push({
         type: 'conversation',
         event: { type: 'changed', conversation: changed, change },
@@ -1031,11 +1108,14 @@ function advanceChanges(tx: Tables, { conversation, number }: Change): Promise<v
 }
 
 function withGroupChange(old: Conversation, { what, number }: Change, me: string): Conversation {
-  if (what.kind === 'renamed') return { ...old, title: what.name }
   if (what.kind === 'retention') return { ...old, retention: what.seconds || undefined }
-  return what.kind === 'role' && what.member === me
-    ? withRole(old, ROLES[what.role] ?? 'member', number)
-    : old
+  if (what.kind === 'role' && what.member === me)
+    return withRole(old, ROLES[what.role] ?? 'member', number)
+  if (number <= (old.listedChanges ?? 0)) return old // The fetched entry reflects it.
+  if (what.kind === 'renamed') return { ...old, title: what.name }
+  if (what.kind === 'added') return { ...old, memberCount: old.memberCount + what.members.length }
+  if (what.kind === 'removed') return { ...old, memberCount: Math.max(0, old.memberCount - 1) }
+  return old
 }
 
 async function applyStored(
@@ -1097,10 +1177,9 @@ async function renumberOutbox(
  * attempted messages is unknown. A relation is sent again, since repeating it changes nothing.
  */
 async function adoptOutbox(tx: Tables): Promise<void> {
+  const outbox = await tx.outbox.getAll()
   for (const row of await tx.conversations.getAll()) {
-    const waiting = (await tx.outbox.getAll()).filter(
-      (item) => item.conversation === row.id && !item.failed,
-    )
+    const waiting = outbox.filter((item) => item.conversation === row.id && !item.failed)
     const attempted = waiting.filter((item) => item.tried && !item.relation)
     for (const item of attempted) await tx.outbox.put({ ...item, failed: UNKNOWN_OUTCOME })
     const unattempted = renumber(

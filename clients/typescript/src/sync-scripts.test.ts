@@ -77,7 +77,8 @@ class ScriptedNode {
     }
     if (pathname !== '/v1/conversations')
       return Response.json({ code: 'not_found' }, { status: 404 })
-    if (this.resetAt === undefined) return Response.json({ conversations: [], unavailable: [ID] })
+    if (this.resetAt === undefined)
+      return Response.json({ conversations: [], unavailable: [{ conversationId: ID }] })
     const entry = {
       conversationId: ID,
       kind: 'group',

@@ -7,6 +7,8 @@ import { attachmentUri, fileKey } from './files/uri.js'
 import type { ConversationId, Peer } from './ids.js'
 import type { Invitation } from './invitations.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
+import { indexKeys, type IndexEntry } from './list/keys.js'
+import type { ListState } from './list/state.js'
 import type { ProfileRow } from './profiles/store.js'
 import type { Change, Conversation, Message, MessageOp, OutgoingMessage } from './records.js'
 import type { StoredRelation } from './relations.js'
@@ -19,7 +21,7 @@ import {
   type TransactionMode,
 } from './storage/storage.js'
 import type { StoredThread } from './thread-index.js'
-import type { ClientEvents } from './types.js'
+import type { ClientEvents, UnreadTotal } from './types.js'
 import type { Approval } from './verification/store.js'
 import type { Contact } from './verification/trust.js'
 
@@ -44,6 +46,8 @@ export type StoreUpdate =
       type: 'settled'
       event: { id: string; message?: Message; problem?: Problem | undefined; isOperation?: boolean }
     }
+  /** The profiles of these users were stored. */
+  | { type: 'profiles'; event: { users: string[] } }
 
 export interface EncryptionRequest {
   id: ConversationId
@@ -85,7 +89,14 @@ interface Meta extends MetaLists {
   /** The outbox position that was assigned last. */
   place: number
   encryptionRequests: EncryptionRequest[]
+  list: ListState
+  /** Version 0.1 has stored the whole list. */
   listSynced: boolean
+  /** The table `listIndex` has the conversations that version 0.1 stored. */
+  listIndexed: boolean
+  /** Where the search of the list for encrypted conversations continues; null at the end. */
+  encryptedScan: string | null
+  unreadTotal: UnreadTotal
   /** Changes whose message is not stored, and may be one in the outbox. */
   earlyChanges: Change[]
   backup: BackupState
@@ -121,7 +132,9 @@ export function cacheKey(uri: string): string {
 }
 
 function boundPreview(row: Conversation): Conversation {
-  return row.lastMessage ? { ...row, lastMessage: boundContent(row.lastMessage) } : row
+  // Version 0.1 did not count mentions.
+  const counted = { ...row, mentions: row.mentions ?? 0 }
+  return row.lastMessage ? { ...counted, lastMessage: boundContent(row.lastMessage) } : counted
 }
 
 /**
@@ -164,13 +177,51 @@ function openTable<Row>(
   }
 }
 
+/** Opens the conversations, whose every write keeps `listIndex` in step. */
+function openConversations(tx: PreloadingTransaction) {
+  const table = openTable<Conversation>(tx, 'conversations', (row) => row.id, boundPreview)
+  /** The index keys of the rows that this transaction has seen, which saves a read for each write. */
+  const known = new Map<ConversationId, string[]>()
+  const get = async (id: ConversationId) => {
+    const row = await table.get(id)
+    if (!known.has(id)) known.set(id, indexKeys(row))
+    return row
+  }
+  const addKeys = async ({ id, at }: Conversation, keys: string[]) => {
+    for (const key of keys) await tx.put('listIndex', key, { id, at } satisfies IndexEntry)
+  }
+  return {
+    get,
+    getAll: table.getAll,
+    async put(row: Conversation): Promise<void> {
+      if (!known.has(row.id)) await get(row.id)
+      const old = known.get(row.id)!
+      const keys = indexKeys(row)
+      known.set(row.id, keys)
+      for (const key of old) if (!keys.includes(key)) await tx.delete('listIndex', key)
+      await addKeys(
+        row,
+        keys.filter((key) => !old.includes(key)),
+      )
+      await table.put(row)
+    },
+    /** Returns the index entries of a range; with `limit`, only those with the highest keys. */
+    index: (range: KeyRange, limit?: number) =>
+      tx.scan('listIndex', range, limit) as Promise<IndexEntry[]>,
+    /** Indexes the rows that were stored without an index. */
+    async reindex(): Promise<void> {
+      for (const row of await table.getAll()) await addKeys(row, indexKeys(row))
+    },
+  }
+}
+
 /** Gives the tables of a transaction their types and keys, and collects what it changes. */
 export function openTables(transaction: Transaction) {
   const tx = preloading(transaction)
   return {
     messages: openTable<Message>(tx, 'messages', keyOf, boundContent),
     changes: openTable<Change>(tx, 'changes', (row) => numbered(row.conversation, row.number)),
-    conversations: openTable<Conversation>(tx, 'conversations', (row) => row.id, boundPreview),
+    conversations: openConversations(tx),
     outbox: openTable<OutgoingMessage>(tx, 'outbox', (row) => row.id),
     operations: openTable<MessageOp>(tx, 'operations', (row) => row.id),
     files: openTable<{ uri: string; blob: Blob; at: number }>(tx, 'files', (row) => row.uri),

@@ -98,13 +98,14 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
       requested.add(before)
       source.request({ kind: 'fetch', conversation: id, before })
     }
-    const { rootMessage, replies, outbox, isListSynced } = await store.thread(id, root)
+    const { rootMessage, replies, outbox, isCurrent, isKnown } = await store.thread(id, root)
+    if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]
     const isStored = (messageId: string) =>
       replies.some((reply) => reply.messageId === messageId && reply.sender === me)
     return {
       conversation,
-      loading: isFetching || !isListSynced,
+      loading: isFetching || !isKnown,
       hasMore: before > 0 && !isFetching,
       // The sender of an encrypted reply can name a relation or a handshake as its root.
       root:

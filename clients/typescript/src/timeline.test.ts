@@ -100,19 +100,15 @@ class Device implements ViewSource {
 
   async syncList(): Promise<void> {
     const unread = this.log.slice(this.read).filter(({ sender }) => sender !== 'alice').length
-    await this.store.mergeList(
-      [
-        {
-          ...newConversation(ID, bob),
-          last: this.log.length,
-          lastMessage: this.log.at(-1),
-          read: this.read,
-          unread,
-        },
-      ],
-      true,
-      0,
-    )
+    await this.store.mergeList([
+      {
+        ...newConversation(ID, bob),
+        last: this.log.length,
+        lastMessage: this.log.at(-1),
+        read: this.read,
+        unread,
+      },
+    ])
     this.changed()
   }
 
@@ -149,6 +145,52 @@ test('an incomplete history yields the page to fetch', () => {
     next([1], 2, 3),
     next([3, 4], 50, Infinity, 3),
   ]).toEqual([0, 4, 3, 0, 3, 0])
+})
+
+test('after an old search hit and the end, scrolling up shows no message from before the gap', async () => {
+  const device = new Device(logOf(911))
+  await device.syncList()
+  const view = timeline(device, bob, {})
+  await view.load()
+  expect(range(await view.jumpTo(101))).toEqual([76, 125])
+  const shown: unknown[] = []
+  const stop = view.subscribe((snapshot) =>
+    shown.push([...range(snapshot), snapshot.messages.length]),
+  )
+  await view.jumpTo()
+  shown.length = 0
+  await view.loadOlder()
+  stop()
+  expect(shown).toEqual([
+    [861, 911, 51],
+    [812, 911, 100],
+  ])
+})
+
+test('scrolling down keeps the position while a later range is stored and the gap is not', async () => {
+  const device = new Device(logOf(500))
+  await device.syncList()
+  await device.record({ type: 'messages', messages: device.log.slice(139, 160) })
+  const view = timeline(device, bob, {})
+  await view.jumpTo(101)
+  const starts = new Set<unknown>()
+  const stop = view.subscribe((snapshot) => starts.add(range(snapshot)[0]))
+  expect(range(await view.loadNewer())).toEqual([76, 175])
+  stop()
+  expect([...starts].every((seq) => Number(seq) <= 76)).toBe(true)
+})
+
+test('a head that skips more than the window holds leaves a scrolled timeline where it is', async () => {
+  const device = new Device(logOf(200))
+  await device.syncList()
+  const view = timeline(device, bob, { maxMessages: 300 })
+  await view.load()
+  await view.loadOlder()
+  device.log.push(...logOf(5_000).slice(200))
+  await device.record({ type: 'heads', heads: [{ conversation: ID, last: 5_000 }], at: 0 })
+  const snapshot = await view.load()
+  expect([range(snapshot), snapshot.hasNewer]).toEqual([[101, 200], true])
+  expect(range(await view.jumpTo())).toEqual([4_951, 5_000])
 })
 
 test('a timeline pages both ways within its bound, and holds nothing afterwards', async () => {

@@ -1,4 +1,7 @@
-// The observable conversation list and timelines: views of the store that fetch what they lack.
+// The observable timeline: a view of the store that fetches what it lacks.
+//
+// Sequence numbers have no holes, so the stored messages show their own gaps. A snapshot has one
+// range without a gap, and the timeline fetches pages until that range fills its window.
 
 import type { Activity } from './activity.js'
 import type { CoreEvent } from './core.js'
@@ -7,11 +10,11 @@ import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery, type ChangeSource } from './observable.js'
 import { ReadPosition } from './read-position.js'
 import {
-  afterLastGap,
   isRelation,
   newConversation,
   nextPageToFetch,
   relationOps,
+  splitAtGaps,
   toPending,
   withPendingOps,
   type Conversation,
@@ -19,14 +22,7 @@ import {
 } from './records.js'
 import type { Store } from './store.js'
 import { replyCounts } from './thread-index.js'
-import type {
-  ConversationList,
-  Loadable,
-  ThreadPage,
-  Timeline,
-  TimelineOptions,
-  TimelineSnapshot,
-} from './types.js'
+import type { ThreadPage, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
 /** How often one read follows runs of hidden messages further, before it returns what it has. */
 const SCANS_MAX = 10
@@ -38,30 +34,6 @@ export interface ViewSource extends ChangeSource {
   request(event: CoreEvent): void
   /** Asks the cluster for a page of a thread. */
   listThread(conversation: string, root: number, after: number | null): Promise<ThreadPage>
-}
-
-export function conversationList(source: ViewSource): Loadable<ConversationList> {
-  return new LiveQuery<ConversationList>(
-    source,
-    { conversations: [], pending: [], loading: true },
-    async () => {
-      const { store, userId } = source
-      if (!userId) return { conversations: [], pending: [], loading: false }
-      const isSynced = await store.isListSynced()
-      const [all, { messages }] = await Promise.all([store.conversations(), store.outbox()])
-      const written = new Set(messages.map((message) => message.conversation))
-      const shown = all.filter(
-        (row) =>
-          !row.left &&
-          (row.peer.kind === 'group' || row.last > 0 || row.draft || written.has(row.id)),
-      )
-      return {
-        conversations: shown.sort((a, b) => b.at - a.at),
-        pending: messages.filter(({ relation }) => !relation).map(toPending),
-        loading: !isSynced,
-      }
-    },
-  )
 }
 
 function isShown(message: Message): boolean {
@@ -84,11 +56,13 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   }
   /** The stored messages in the window, including handshakes and relations. */
   let stored: Message[] = []
+  /** The window was moved away from `stored`, which need not stay in view. */
+  let hasJumped = false
   const position = new ReadPosition(
     (seq) => source.request({ kind: 'read', conversation: getSnapshot().conversation.id, seq }),
     (seq) => runs.advance(seq + 1, 0),
   )
-  /** Until the list has arrived, a new device does not know what the user has read. */
+  /** Until the conversation's entry has arrived, a device does not know what the user has read. */
   let isPositionKnown = false
   /** Whether the window moves to the read position: `always` until the caller moves it, then only while it follows new messages. */
   let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
@@ -131,6 +105,14 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     return index && runs.seqAt(index - 1) + 1
   }
 
+  /** Returns the range to show while the window has gaps: the one that the user is reading, or else the newest. */
+  function rangeToShow(found: Message[]): Message[] {
+    const ranges = splitAtGaps(found, (seq) => runs.advance(seq, 1))
+    const followsEnd = window.until === Infinity && window.limit <= pageSize
+    const reading = hasJumped || followsEnd ? undefined : stored.at(-1)?.seq
+    return ranges.find((range) => range.some(({ seq }) => seq === reading)) ?? ranges.at(-1) ?? []
+  }
+
   /** Moves the window if it lacks the first unread message, and returns whether it did. `limit` is its current size. */
   function moveToUnread(
     { last, unread }: Conversation,
@@ -150,6 +132,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       position.seq = Math.max(position.seq, last - unread - 2 * pageSize)
     const context = Math.max(isBefore ? stored.length : 0, Math.ceil(pageSize / 2))
     const ahead = Math.min(pageSize, maxMessages)
+    hasJumped = true
     move(context + ahead, position.seq + 1, ahead, last)
     return true
   }
@@ -184,11 +167,20 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       threads,
       changes,
       outbox,
-      isListSynced,
+      isCurrent,
+      isKnown,
     } = await source.store.window(id, until, limitFor, runs.skipped)
     if (wanted !== window) return undefined
     const conversation = row ?? newConversation(id, peer)
+    if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
     if (runs.invalidate(conversation)) return read(scans)
+    // A user who has scrolled back keeps the position when a head skips more than the window holds.
+    const end = (stored.at(-1)?.seq ?? Infinity) + 1
+    const isLeftBehind = keptFor(row) > maxMessages && conversation.last - end > pageSize
+    if (until === Infinity && isLeftBehind && (await source.store.firstGap(id, end, end + 1))) {
+      if (wanted === window) move(stored.length, end, 0, conversation.last)
+      return read(scans)
+    }
     const isHidden = (message: Message) =>
       !isShown(message) || (message.deleted && !!hidesDeleted?.(message, { conversation, changes }))
     const mayScan = scans < SCANS_MAX
@@ -204,13 +196,12 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     }
     if (wanted !== window) return undefined
     const before = conversation.left ? 0 : pageToFetch(conversation, found, limitFor(row), until)
-    isPositionKnown = isListSynced === true
+    isPositionKnown = isKnown
     if (isPositionKnown) {
       position.update(conversation, found, me)
       if (moveToUnread(conversation, limitFor(row), before === 0)) return read(scans)
     }
-    // Nothing but a fetch fills the gap before a channel's head, so it can last while offline.
-    const messages = conversation.kind === 'channel' ? afterLastGap(found) : found
+    const messages = rangeToShow(found)
     const shown = messages.filter(isShown)
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]
     const unsent = outbox.messages.filter(
@@ -219,6 +210,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     if (before > 0) source.request({ kind: 'fetch', conversation: id, before })
     else if (wanted.limit > pageSize) wanted.since = messages[0]?.seq ?? Infinity
     stored = messages
+    hasJumped &&= before > 0
     if (before === 0) runs.prune(maxMessages, messages[0]?.seq ?? 0, until)
     const hasNewer = until !== Infinity
     const isStored = (sender: string, messageId: string) =>
@@ -227,7 +219,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       conversation,
       changes,
       hasNewer,
-      loading: before > 0 || !mayScan || !isListSynced,
+      loading: before > 0 || !mayScan || !isKnown,
       typing: source.activity.typing(id),
       hasOlder:
         !conversation.left &&
@@ -271,9 +263,12 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     async jumpTo(seq) {
       seeksUnread = 'never'
       if (seq === undefined) {
-        if (window.until !== Infinity) moveOnRequest(pageSize, Infinity)
+        if (window.until === Infinity) return load()
+        hasJumped = true
+        moveOnRequest(pageSize, Infinity)
       } else if (!stored.some((message) => message.seq === seq)) {
         if (getSnapshot().conversation.last < seq) await load()
+        hasJumped = true
         moveOnRequest(pageSize, seq, Math.ceil(pageSize / 2))
       }
       return load()

@@ -46,6 +46,11 @@ export type ClientOptions = {
   storage?: ClientStorage
   /** Node.js only: the certificate authority to trust instead of the default ones, in PEM. */
   ca?: string | Uint8Array
+  /**
+   * Lets a node skip a long backlog, which timelines then fetch on demand. Skipped messages cause no
+   * `message` event. Defaults to true in a browser page, and to false elsewhere.
+   */
+  skipBacklog?: boolean
 } &
   /** `userId` selects the stored session, so that a page load needs no new one. */
   (
@@ -83,6 +88,11 @@ export interface UnreadTotal {
   capped: boolean
 }
 
+export interface UnreadSnapshot extends UnreadTotal {
+  /** The cluster has never reported the total to this device. */
+  loading: boolean
+}
+
 /** `after` is the `next` of the previous page. `limit` is at most 100, which is the default. */
 export interface ThreadPageOptions {
   after?: number | null | undefined
@@ -118,13 +128,31 @@ export interface ConnectionState {
   error?: SynodError | undefined
 }
 
+/** Selects conversations. An absent field matches both values. */
+export interface ConversationFilter {
+  pinned?: boolean | undefined
+  archived?: boolean | undefined
+  unread?: boolean | undefined
+}
+
 export interface ConversationList {
-  /** The most recently active first, whether or not they are `pinned` or `archived`. */
+  /**
+   * The top of the list, most recently active first. Up to 100 older pinned conversations follow,
+   * unless the filter has `pinned`, or selects the unread or the archived ones.
+   */
   conversations: Conversation[]
   /** The outbox of all conversations, oldest first. */
   pending: PendingMessage[]
-  /** The list has not been fetched yet. */
+  /** Entries of this window have yet to be fetched. */
   loading: boolean
+  /** The list goes on after `conversations`, even if that is empty. */
+  hasMore: boolean
+}
+
+/** A window on the conversation list, which starts with 30 entries. All functions are bound. */
+export interface ConversationWindow extends Loadable<ConversationList> {
+  /** Extends the window by 30 entries, unless it is `loading`. Resolves like `load`. */
+  loadMore(this: void): Promise<ConversationList>
 }
 
 /** The text so far of an answer that is being streamed. It is never stored. */
@@ -138,7 +166,7 @@ export interface PartialMessage {
 /** Show `messages`, then `partials`, then `pending`. */
 export interface TimelineSnapshot {
   conversation: Conversation
-  /** Oldest first, with this user's queued edits, deletions and reactions applied. A key change is included if it has `newDevices`. */
+  /** Oldest first and without a gap, with this user's queued edits, deletions and reactions applied. A key change is included if it has `newDevices`. */
   messages: Message[]
   partials: PartialMessage[]
   /** Own messages that the cluster has not acknowledged, including refused ones. */
@@ -279,11 +307,25 @@ export interface SearchOptions {
   deviceOnly?: boolean
   /** Stops the search on the device, which then rejects with the signal's reason. */
   signal?: AbortSignal
+  /** The `next` of the previous result for the same query. */
+  after?: SearchCursor | undefined
+}
+
+/** Where a search continues. Its fields may change in any version. */
+export interface SearchCursor {
+  /** The oldest message that was returned. */
+  last: Pick<Message, 'at' | 'conversation' | 'seq'>
+  /** The `before` of the cluster's page to read; null after its last one. */
+  before: string | null
+  /** The matches of that page that were returned already. */
+  returned: string[]
 }
 
 export interface SearchResult {
   /** Up to 50, newest first. */
   messages: Message[]
+  /** Set if there may be older matches. */
+  next?: SearchCursor
   /**
    * How much of the unencrypted conversations the cluster searched. Unless it is `complete`, messages
    * that this device has not stored may be missing. `skipped` is the result of `deviceOnly`.

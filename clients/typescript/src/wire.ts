@@ -28,6 +28,8 @@ import {
   type Attachment,
   type Change,
   type ChannelHead,
+  type Head,
+  type ListFlags,
   type Message,
   type OutgoingMessage,
   type EncryptedPayload,
@@ -39,7 +41,7 @@ import type { PartialMessage, Presence } from './types.js'
 
 /** A frame from the client to a node. */
 export type ClientFrame =
-  | { type: 'hello'; token: string; resume: string; background?: boolean }
+  | { type: 'hello'; token: string; resume: string; background?: boolean; heads?: boolean }
   | { type: 'background'; background: boolean }
   /** `predecessor`: the fingerprint of this device's last stored message there, 0 for none. */
   | { type: 'send'; tag: number; message: OutgoingMessage; predecessor: number }
@@ -71,7 +73,10 @@ export type ServerFrame =
   | { type: 'deliver'; messages: Message[] }
   /** The backlog from before this connection has been delivered. */
   | { type: 'caughtUp' }
-  | { type: 'channelHeads'; heads: ChannelHead[] }
+  | { type: 'heads'; heads: (Head | ChannelHead)[] }
+  | { type: 'listFlags'; conversation: ConversationId; flags: ListFlags }
+  /** The node may have dropped news of the conversation list. */
+  | { type: 'listChanged' }
   | {
       type: 'status'
       conversation: ConversationId
@@ -142,6 +147,7 @@ function toProtoFrame(frame: ClientFrame): ProtoFrame {
           resume: frame.resume,
           nodes: true,
           background: frame.background ?? false,
+          heads: frame.heads ?? false,
         },
       }
     case 'background':
@@ -369,7 +375,18 @@ export function decode(bytes: Uint8Array): ServerFrame {
     case 'caughtUp':
       return { type: 'caughtUp' }
     case 'channelHeads':
-      return { type: 'channelHeads', heads: frame.value.heads.map(decodeChannelHead) }
+      return { type: 'heads', heads: frame.value.heads.map(decodeChannelHead) }
+    case 'heads':
+      return { type: 'heads', heads: frame.value.heads.map(decodeHead) }
+    case 'listChanged': {
+      const { conversation, pinned, archived, muted } = frame.value
+      if (conversation.length === 0) return { type: 'listChanged' }
+      return {
+        type: 'listFlags',
+        conversation: checkConversationId(toHex(conversation)),
+        flags: { pinned, archived, muted },
+      }
+    }
     case 'status': {
       const { conversation, delivered, read } = frame.value
       const unreadable = boundRanges(frame.value.unreadable)
@@ -432,7 +449,10 @@ export function decode(bytes: Uint8Array): ServerFrame {
       }
     }
     case 'newGroup':
-      return { type: 'newGroup', conversation: toHex(frame.value.conversation) }
+      return {
+        type: 'newGroup',
+        conversation: checkConversationId(toHex(frame.value.conversation)),
+      }
     case 'left':
       return { type: 'left', conversation: toHex(frame.value.conversation) }
     case 'resume':
@@ -484,17 +504,15 @@ function problem({
   }
 }
 
-function decodeChannelHead({
-  conversation,
-  group,
-  lastSeq,
-  lastChange,
-  read,
-}: pb.ChannelHead): ChannelHead {
+function decodeHead({ conversation, lastSeq }: pb.Head | pb.ChannelHead): Head {
+  return { conversation: checkConversationId(toHex(conversation)), last: boundCount(lastSeq) }
+}
+
+function decodeChannelHead(head: pb.ChannelHead): ChannelHead {
+  const { group, lastChange, read } = head
   return {
-    conversation: checkConversationId(toHex(conversation)),
+    ...decodeHead(head),
     group: boundId(group),
-    last: boundCount(lastSeq),
     lastChange: boundCount(lastChange),
     read: boundCount(read),
   }

@@ -695,6 +695,78 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     assert.deepEqual(errors, [])
   })
 
+  test('an account that is larger than the window has its old conversations, flags and totals', async () => {
+    const olga = await connect('olga')
+    const pia = await connect('pia')
+    const secret = direct('pia')
+    await until('pia can decrypt', () =>
+      olga.encrypt(secret).then(
+        () => true,
+        () => false,
+      ),
+    )
+    await olga.send(secret, 'long ago')
+    const groups = []
+    for (let at = 0; at < 45; at += 1) {
+      const { groupId } = await synod
+        .asUser('pia')
+        .createGroup({ name: `G${at}`, members: ['olga'] })
+      await synod.asUser('pia').send({ groupId, messageText: `@olga ${at}`, mentions: ['olga'] })
+      groups.push(group(groupId))
+    }
+    await olga.pin(groups[0])
+    await until('the list has every group', async () => (await olga.unreadTotal()).messages === 45)
+
+    const phone = await connect('olga')
+    phone.unread.subscribe(() => {})
+    const { conversations, hasMore } = await phone.conversations.load()
+    assert.deepEqual([conversations.length, hasMore], [31, true])
+    const { title, mentions } = conversations[0]
+    assert.deepEqual([title, mentions, conversations[30].title], ['G44', 1, 'G0'])
+    assert.equal((await phone.timeline(groups[1]).load()).messages[0].text, '@olga 1')
+    await olga.pin(groups[2])
+    await until('the phone has the pin', async () => (await rowOf(phone, groups[2]))?.pinned)
+    await until('the phone has the total', () => phone.unread.getSnapshot().messages === 45)
+
+    await until('the phone has joined the old encrypted conversation', async () =>
+      (await pia.timeline(direct('olga')).load()).messages.some(
+        ({ newDevices, seq }) => newDevices && seq > 2,
+      ),
+    )
+    await pia.send(direct('olga'), 'still there?')
+    await phone.gets('message', ({ message }) => message.text === 'still there?')
+
+    await phone.markAllRead()
+    await until('nothing is unread', () => phone.unread.getSnapshot().messages === 0)
+    assert.deepEqual([...olga.log.error, ...phone.log.error], [])
+  })
+
+  test('after an absence a deleted group is gone, and a long backlog is fetched on demand', async () => {
+    const options = { storage: memoryStorage(), skipBacklog: true }
+    const quinn = await connect('quinn', options)
+    const rita = await connect('rita')
+    const busy = await rita.createGroup('Busy', ['quinn'])
+    const doomed = await rita.createGroup('Doomed', ['quinn'])
+    await until(
+      'quinn has the groups',
+      async () => (await rowOf(quinn, busy)) && rowOf(quinn, doomed),
+    )
+    await rita.addMembers(busy.name, [(await connect('sven')).userId])
+    await until('quinn counts sven', async () => (await rowOf(quinn, busy)).memberCount === 3)
+    await quinn.close()
+    for (let at = 1; at <= 120; at += 1) await rita.send(busy, `${at}`)
+    await rita.deleteGroup(doomed.name)
+
+    const back = await connect('quinn', options)
+    await assert.rejects(back.send(doomed, 'anyone?'), { retryable: false })
+    await until('the group is gone', async () => !(await rowOf(back, doomed)))
+    await until('the count is exact', async () => (await rowOf(back, busy)).unread === 120)
+    const answer = await back.send(busy, 'back')
+    const { messages } = await back.timeline(busy).load()
+    assert.deepEqual([messages.length, messages[0].seq], [50, answer.seq - 49])
+    assert.deepEqual([back.log.message, back.log.error], [[], []])
+  })
+
   test('the process exits after close, whether connected or still connecting', async () => {
     const script = `
       import { createClient, direct } from '@synod/sdk'

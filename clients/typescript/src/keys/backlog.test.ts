@@ -6,7 +6,7 @@ import * as connection from '../connection.js'
 import { Engine } from '../engine.js'
 import { memoryStorage } from '../storage/memory.js'
 import { QUEUE_BYTES_MAX, TURN_MS } from './decryption-queue.js'
-import { eventually, node, open, send, start, texts } from './fake-clients.js'
+import { eventually, node, open, peerOf, send, start, texts } from './fake-clients.js'
 import { MlsGroupState } from './group-state.js'
 
 const BACKLOG = [...'abcdefgh']
@@ -45,6 +45,19 @@ async function prepareBacklog(meanwhile = async (_: Client) => {}) {
   }
   return { connect, receive }
 }
+
+test('a message waits in the outbox until the backlog of its conversation is decrypted', async () => {
+  const { receive } = await prepareBacklog(async (anna) => {
+    await anna.enqueue(peerOf(anna), 'answer')
+  })
+  const decrypt = vi.mocked(MlsGroupState.prototype.decrypt)
+  const encrypt = vi.spyOn(MlsGroupState.prototype, 'encrypt')
+  await receive()
+  await eventually(() => encrypt.mock.calls.length).toBe(1)
+  expect(encrypt.mock.invocationCallOrder[0]).toBeGreaterThan(
+    decrypt.mock.invocationCallOrder[BACKLOG.length - 1]!,
+  )
+})
 
 test('a late frame of a replaced connection does not overtake the backlog', async () => {
   const dispatch = vi.spyOn(Engine.prototype, 'dispatch')

@@ -222,6 +222,12 @@ export class Keys {
     return [...this.#groups].filter(isAlone).map(([id]) => id)
   }
 
+  /** Whether the cluster has yet to say if the conversation is encrypted. */
+  isUndecided(id: ConversationId): boolean {
+    const membership = this.#groups.get(id)?.membership ?? 'unknown'
+    return membership === 'unknown' && !this.#pendingWork.get(id)?.givenUp
+  }
+
   hasKeys(id: ConversationId): boolean {
     return this.#groups.get(id)?.membership === 'inside'
   }

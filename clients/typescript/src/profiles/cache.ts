@@ -2,24 +2,28 @@
 // in the background. The cluster does not announce changes, so profiles are fetched again by age.
 
 import { SynodError } from '../errors.js'
+import { isValidId } from '../ids.js'
 import { shareUnchanged } from '../observable.js'
 import type { Observable, User } from '../types.js'
 import { PROFILES_MAX, type ProfileRow, type ProfileStore } from './store.js'
 
-/** Concurrent requests. A browser has six connections to an HTTP/1.1 host, and other calls need some. */
-export const REQUESTS_MAX = 4
+/** The cluster's limit for one request. */
+const BATCH_USERS_MAX = 100
+/** Keeps a request's URL within what proxies accept. */
+const BATCH_CHARS_MAX = 6_000
 /** The age at which an observed profile is fetched again: always, when an observer starts, and after `expire`. */
 const MAX_AGE_MS = { observed: 15 * 60_000, subscribed: 60_000, expired: 10_000 }
 /** The delay before a failed profile is requested again. */
 const RETRY_DELAY_MS = 30_000
-/** The pause of all requests after a batch that failed entirely, or was rate limited. */
+/** The pause of all requests after one that failed. */
 const PAUSE_MS = 5_000
 
 export interface ProfileSource {
   readonly store: ProfileStore
   /** The signed-in user; undefined while signed out or closed. */
   me(): string | undefined
-  fetch(userId: string): Promise<User>
+  /** Leaves out the users who do not exist, and if `unavailable` possibly others. */
+  fetch(userIds: string[]): Promise<{ users: User[]; unavailable?: boolean }>
   report(error: unknown): void
 }
 
@@ -33,6 +37,10 @@ interface Entry {
   retryAt: number
   /** The storage has been read. */
   isLoaded: boolean
+  /** The profile may lack `custom`. */
+  isPartial: boolean
+  /** The application needs the whole profile. */
+  wantsWhole: boolean
   /** Counts updates, so that a slow response does not replace a newer one. */
   revision: number
 }
@@ -43,10 +51,22 @@ const INITIAL = {
   maxAge: MAX_AGE_MS.subscribed,
   retryAt: 0,
   isLoaded: false,
+  isPartial: false,
+  wantsWhole: false,
 }
 
-function dueAt({ fetchedAt, maxAge, retryAt }: Entry): number {
+function dueAt({ fetchedAt, maxAge, retryAt, isPartial, wantsWhole }: Entry): number {
+  if (isPartial && wantsWhole) return retryAt
   return Math.max(fetchedAt && fetchedAt + maxAge, retryAt)
+}
+
+/** Returns the first entries whose ids fit in one request, and at least one. */
+function withinUrlLimit(entries: Entry[]): Entry[] {
+  let chars = 0
+  return entries.filter(({ userId }, at) => {
+    chars += new URLSearchParams({ id: userId }).toString().length + 1
+    return at === 0 || chars <= BATCH_CHARS_MAX
+  })
 }
 
 export class ProfileCache {
@@ -83,6 +103,13 @@ export class ProfileCache {
     this.#schedule(0)
   }
 
+  /** Like `expire`, but a profile that came with the conversation list is fetched at once. */
+  refresh(userId: string): void {
+    this.#entry(userId).wantsWhole = true
+    this.expire(userId)
+    this.#schedule(0)
+  }
+
   /** Records profiles that another request of `me` returned. */
   async put(me: string, profiles: User[]): Promise<void> {
     if (me === this.source.me())
@@ -92,7 +119,7 @@ export class ProfileCache {
       )
   }
 
-  /** Reads a profile from the storage again, after another tab changed it. */
+  /** Reads a profile from the storage again, after another tab or the conversation list changed it. */
   reload(userId: string): void {
     const entry = this.#entries.get(userId)
     if (entry) this.#load(entry)
@@ -147,6 +174,7 @@ export class ProfileCache {
       entry.isLoaded = true
       if (!row || row.fetchedAt < entry.fetchedAt) continue
       entry.fetchedAt = Math.min(row.fetchedAt, Date.now()) // The clock may have been set back.
+      entry.isPartial = row.isPartial ?? false
       this.#publish(entry, row.profile)
     }
     this.#schedule(0)
@@ -166,14 +194,11 @@ export class ProfileCache {
       const observed = [...this.#entries.values()].filter(
         ({ isLoaded, listeners }) => isLoaded && listeners.size > 0,
       )
-      const next = observed.sort((a, b) => dueAt(a) - dueAt(b)).slice(0, REQUESTS_MAX)
+      const next = observed.sort((a, b) => dueAt(a) - dueAt(b)).slice(0, BATCH_USERS_MAX)
       const now = Date.now()
       wakeAt = next[0] ? Math.max(dueAt(next[0]), this.#pausedUntil) : Infinity
       if (wakeAt > now) break
-      await this.#fetchBatch(
-        me,
-        next.filter((entry) => dueAt(entry) <= now),
-      )
+      await this.#fetchBatch(me, withinUrlLimit(next.filter((entry) => dueAt(entry) <= now)))
     }
     this.#isFetching = false
     this.#schedule(wakeAt - Date.now())
@@ -181,29 +206,25 @@ export class ProfileCache {
 
   async #fetchBatch(me: string, entries: Entry[]): Promise<void> {
     const revisions = entries.map(({ revision }) => revision)
-    const rows = await Promise.all(entries.map((entry) => this.#fetchOne(entry)))
-    if (rows.every((row) => !row))
-      this.#pausedUntil = Math.max(this.#pausedUntil, Date.now() + PAUSE_MS)
-    const current = rows.flatMap((row, at) =>
-      row && entries[at]!.revision === revisions[at] ? row : [],
-    )
-    if (me === this.source.me()) await this.#save(me, current)
-  }
-
-  /** Returns undefined if the request failed. */
-  async #fetchOne(entry: Entry): Promise<ProfileRow | undefined> {
-    const { userId } = entry
+    // One malformed id would have the whole request refused.
+    const ids = entries.map(({ userId }) => userId).filter(isValidId)
+    let response: Awaited<ReturnType<ProfileSource['fetch']>> = { users: [] }
     try {
-      return { userId, profile: await this.source.fetch(userId), fetchedAt: Date.now() }
+      if (ids.length > 0) response = await this.source.fetch(ids)
     } catch (error) {
-      const problem = error instanceof SynodError ? error.problem : undefined
-      if (problem?.code === 'no_such_user')
-        return { userId, profile: undefined, fetchedAt: Date.now() }
-      if (problem?.code === 'rate_limited')
-        this.#pausedUntil = Date.now() + Math.max(PAUSE_MS, problem.retryAfter)
-      entry.retryAt = Date.now() + RETRY_DELAY_MS
-      return undefined
+      const retryAfter = error instanceof SynodError ? error.problem.retryAfter : 0
+      this.#pausedUntil = Date.now() + Math.max(PAUSE_MS, retryAfter)
+      response.unavailable = true
     }
+    const found = new Map(response.users.map((user) => [user.userId, user]))
+    const rows: ProfileRow[] = []
+    for (const [at, entry] of entries.entries()) {
+      const profile = found.get(entry.userId)
+      if (!profile && response.unavailable) entry.retryAt = Date.now() + RETRY_DELAY_MS
+      else if (entry.revision === revisions[at])
+        rows.push({ userId: entry.userId, profile, fetchedAt: Date.now() })
+    }
+    if (me === this.source.me()) await this.#save(me, rows)
   }
 
   async #save(me: string, rows: ProfileRow[]): Promise<void> {
@@ -218,6 +239,8 @@ export class ProfileCache {
         maxAge: MAX_AGE_MS.observed,
         retryAt: 0,
         isLoaded: true,
+        isPartial: false,
+        wantsWhole: false,
       })
       this.#publish(entry, profile)
     }

@@ -5,7 +5,7 @@ import { localProblem, SynodError, type Problem } from '../errors.js'
 import { memoryStorage } from '../storage/memory.js'
 import { Store } from '../store.js'
 import type { User } from '../types.js'
-import { ProfileCache, REQUESTS_MAX } from './cache.js'
+import { ProfileCache } from './cache.js'
 import { AVATAR_BYTES_MAX, Profiles } from './profiles.js'
 import { PROFILES_MAX } from './store.js'
 
@@ -36,15 +36,15 @@ const rename = (userId: string, displayName: string, avatar?: string) =>
 const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms)
 
 /** Answers with the state at the start of the request. */
-async function fetchUser(userId: string): Promise<User> {
-  const user = cluster.users.get(userId)
+async function fetchUsers(ids: string[]): Promise<{ users: User[] }> {
+  const users = ids.flatMap((id) => cluster.users.get(id) ?? [])
   const { problem } = cluster
-  cluster.requests.push(userId)
+  cluster.requests.push(ids.join(' '))
   cluster.mostRunning = Math.max(cluster.mostRunning, (cluster.running += 1))
   await new Promise((resolve) => setTimeout(resolve, LATENCY_MS))
   cluster.running -= 1
-  if (problem || !user) throw new SynodError(problem ?? localProblem('no_such_user', ''))
-  return user
+  if (problem) throw new SynodError(problem)
+  return { users }
 }
 
 /** Starts a client on the shared store. */
@@ -52,7 +52,7 @@ function open() {
   const cache = new ProfileCache({
     store: store.profiles,
     me: () => cluster.me,
-    fetch: fetchUser,
+    fetch: fetchUsers,
     report: (error) => {
       throw error
     },
@@ -78,7 +78,7 @@ function open() {
   return { cache, profiles, rest, watch }
 }
 
-test('each of 1,000 observed profiles is fetched once, a few at a time', async () => {
+test('each of 1,000 observed profiles is fetched once, 100 in a request', async () => {
   const { watch } = open()
   const ids = Array.from({ length: 1_000 }, (_, at) => `user${at}`)
   for (const id of ids) rename(id, id.toUpperCase())
@@ -87,7 +87,20 @@ test('each of 1,000 observed profiles is fetched once, a few at a time', async (
   expect(watchers.map(({ names }) => names)).toEqual(
     [...ids, ...ids].map((id) => [id.toUpperCase()]),
   )
-  expect([cluster.requests.length, cluster.mostRunning]).toEqual([1_000, REQUESTS_MAX])
+  expect([cluster.requests.length, cluster.mostRunning]).toEqual([10, 1])
+})
+
+test('a profile from the conversation list needs no request, until its custom data is wanted', async () => {
+  const profile = { userId: 'ben', displayName: 'Ben' }
+  cluster.users.set('ben', { ...profile, custom: { desk: 4 } })
+  await store.mergeList([], { profiles: [{ userId: 'ben', profile, fetchedAt: Date.now() }] })
+  const { profiles, watch } = open()
+  const { names } = watch('ben')
+  await pass(1_000)
+  expect([names, cluster.requests]).toEqual([['Ben'], []])
+  profiles.refresh('ben')
+  await pass(100)
+  expect(profiles.observe('ben').getSnapshot()?.custom).toEqual({ desk: 4 })
 })
 
 test('a stored profile is shown offline, and refreshed after the reconnect', async () => {
@@ -129,12 +142,12 @@ test('a profile is refreshed by age, and many messages cause one request', async
 test('a rate limit pauses all requests for as long as the node asks', async () => {
   cluster.problem = localProblem('rate_limited', '', { retryable: true, retryAfter: 20_000 })
   const { watch } = open()
-  for (let at = 0; at < 20; at += 1) watch(`user${at}`)
+  for (let at = 0; at < 150; at += 1) watch(`user${at}`)
   await pass(19_000)
-  expect(cluster.requests).toHaveLength(REQUESTS_MAX)
+  expect(cluster.requests).toHaveLength(1)
   delete cluster.problem
   await pass(20_000)
-  expect(cluster.requests).toHaveLength(20 + REQUESTS_MAX)
+  expect(cluster.requests).toHaveLength(3)
 })
 
 test('a slow response does not undo a change of the own name', async () => {

@@ -4,9 +4,11 @@ import { invalid } from '../errors.js'
 import { pathSegment } from '../http.js'
 import type { RestClient } from '../rest.js'
 import type { Observable, User } from '../types.js'
-import { REQUESTS_MAX, type ProfileCache } from './cache.js'
+import type { ProfileCache } from './cache.js'
 import type { ProfileStore } from './store.js'
 
+/** Concurrent downloads. A browser has six connections to an HTTP/1.1 host, and other calls need some. */
+const REQUESTS_MAX = 4
 /** The cluster's limit for an avatar. */
 export const AVATAR_BYTES_MAX = 64 << 10
 
@@ -48,15 +50,16 @@ export class Profiles {
   /**
    * Returns a user's profile, which is undefined until it is known and if there is no such user. While
    * subscribed to, it is read from the storage and then fetched: every 15 minutes, and soon after a
-   * message of that user. At most four requests run at a time, however many profiles are observed.
+   * message of that user. Up to 100 profiles share a request. One that came with the conversation list
+   * lacks `custom` until it is fetched; see `refresh`.
    */
   observe(userId: string): Observable<User | undefined> {
     return this.#host.cache.observe(userId)
   }
 
-  /** Fetches an observed profile again, within ten seconds. Call it when a user is shown prominently. */
+  /** Fetches an observed profile again, within ten seconds, or at once if it lacks `custom`. Call it when a user is shown prominently. */
   refresh(userId: string): void {
-    this.#host.cache.expire(userId)
+    this.#host.cache.refresh(userId)
   }
 
   /** Returns the image of a profile's `avatar`; undefined without one. Each version is downloaded once, and stored. */

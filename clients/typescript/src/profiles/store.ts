@@ -8,6 +8,8 @@ export interface ProfileRow {
   userId: string
   profile: User | undefined
   fetchedAt: number
+  /** It came with an entry of the conversation list, which lacks `custom`. */
+  isPartial?: boolean | undefined
   /** The image of `profile.avatar`, once it was downloaded. */
   image?: Blob | undefined
 }
@@ -34,20 +36,38 @@ export class ProfileStore {
   /** Stores profiles that `me` fetched. An image is kept while its version is current. */
   put(me: string, rows: ProfileRow[]): Promise<void> {
     return this.run('write', async (tx) => {
-      if (!(await isSignedIn(tx, me))) return
-      for (const row of rows) {
-        const old = await tx.profiles.get(row.userId)
-        await tx.profiles.put({
-          ...row,
-          image: old?.profile?.avatar === row.profile?.avatar ? old?.image : undefined,
-        })
-      }
-      this.#untilEviction -= rows.length
-      if (this.#untilEviction > 0) return
-      this.#untilEviction = EVICTION_INTERVAL
-      const newestFirst = (await tx.profiles.getAll()).sort((a, b) => b.fetchedAt - a.fetchedAt)
-      for (const { userId } of newestFirst.slice(PROFILES_MAX)) await tx.profiles.delete(userId)
+      if (await isSignedIn(tx, me)) await this.#write(tx, rows, (row) => row)
     })
+  }
+
+  /** Stores the profiles of list entries, unless later ones are stored. They keep the stored `custom`. */
+  putPartial(tx: Tables, rows: ProfileRow[]): Promise<void> {
+    return this.#write(tx, rows, (row, old) => {
+      if (old && old.fetchedAt >= row.fetchedAt) return old
+      const custom = old?.profile?.custom
+      const profile = row.profile && { ...row.profile, ...(custom && { custom }) }
+      return { ...row, profile, isPartial: true }
+    })
+  }
+
+  async #write(
+    tx: Tables,
+    rows: ProfileRow[],
+    merge: (row: ProfileRow, old: ProfileRow | undefined) => ProfileRow,
+  ): Promise<void> {
+    const stored = await Promise.all(rows.map(({ userId }) => tx.profiles.get(userId)))
+    for (const [at, old] of stored.entries()) {
+      const row = merge(rows[at]!, old)
+      await tx.profiles.put({
+        ...row,
+        image: old?.profile?.avatar === row.profile?.avatar ? old?.image : undefined,
+      })
+    }
+    this.#untilEviction -= rows.length
+    if (this.#untilEviction > 0) return
+    this.#untilEviction = EVICTION_INTERVAL
+    const newestFirst = (await tx.profiles.getAll()).sort((a, b) => b.fetchedAt - a.fetchedAt)
+    for (const { userId } of newestFirst.slice(PROFILES_MAX)) await tx.profiles.delete(userId)
   }
 
   /** Stores an avatar's image, unless the stored profile has another version. */

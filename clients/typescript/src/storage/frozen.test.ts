@@ -17,6 +17,7 @@ import { connect } from '../connection.js'
 import { directCluster } from '../keys/fake-cluster.js'
 import { FakeNode } from '../keys/fake-node.js'
 import { Keys, loadMls } from '../keys/index.js'
+import { isLoaded } from '../list/state.js'
 import { findConversation } from '../push.js'
 import { isHandshake } from '../records.js'
 import { Store } from '../store.js'
@@ -231,7 +232,10 @@ describe.each(FILES)('%s', (name) => {
         access: 'anna/0000000000000003',
         refresh: 'refresh',
       })
-      expect([await store.resumeToken(), await store.isListSynced()]).toEqual(['resume', true])
+      expect([await store.resumeToken(), isLoaded(await store.listState())]).toEqual([
+        'resume',
+        true,
+      ])
       expect(await store.installationId()).toBe(fixture.indexedDb.stores.meta!.installation)
       expect(await store.list('invitations')).toMatchObject([{ groupId: 'team', token: 'token' }])
       expect(await store.encryptionRequests()).toEqual([{ id: idOf(PLANS), peer: PLANS }])

@@ -45,7 +45,7 @@ test('the writes of a leader that resigned at the freeze are dropped', async () 
   for (const write of [
     (isStale: () => boolean) =>
       store.record([{ type: 'resume', token: 'stale' }], 'alice', '1', isStale),
-    (isStale: () => boolean) => store.mergeList([], true, 0, isStale),
+    (isStale: () => boolean) => store.mergeList([], { token: 'token' }, isStale),
   ]) {
     let hasResigned = false
     await write(() => {
@@ -55,7 +55,7 @@ test('the writes of a leader that resigned at the freeze are dropped', async () 
       return false
     })
   }
-  expect([await store.resumeToken(), await store.isListSynced()]).toEqual(['', false])
+  expect([await store.resumeToken(), (await store.listState()).token]).toEqual(['', ''])
 })
 
 test('a frozen page starts no transaction until it resumes', async () => {

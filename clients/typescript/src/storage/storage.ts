@@ -17,6 +17,7 @@ export const TABLES = [
   'backupQueue',
   'profiles',
   'threads',
+  'listIndex',
 ] as const
 export type Table = (typeof TABLES)[number]
 

@@ -243,7 +243,7 @@ test('the conversation list cannot change whom a conversation is with', async ()
   const { conversation } = await view(anna)
   await anna.close()
   await withStore(storage, async (store) => {
-    await store.mergeList([{ ...conversation, peer: { kind: 'direct', name: 'eve' } }], true, 0)
+    await store.mergeList([{ ...conversation, peer: { kind: 'direct', name: 'eve' } }])
     expect((await store.conversation(conversation.id))?.peer).toEqual(conversation.peer)
   })
 })

@@ -8,7 +8,7 @@
   import type { Chat } from './chat.svelte'
   import { formatProblem, formatUnread } from './format'
   import JoinDialog from './invitations/JoinDialog.svelte'
-  import { unreadTotal } from './sidebar/inbox'
+  import { observe } from './common/observe'
   import Sidebar from './sidebar/Sidebar.svelte'
   import SignIn from './account/SignIn.svelte'
   import ConversationView from './conversation/ConversationView.svelte'
@@ -17,7 +17,8 @@
 
   const { chat }: { chat: Chat } = $props()
   setPeople(untrack(() => chat.people))
-  const unread = $derived(unreadTotal(chat.conversations))
+  const readUnread = observe(untrack(() => chat.client.unread))
+  const unread = $derived({ count: readUnread().messages, capped: readUnread().capped })
   const title = $derived(
     chat.open ? t('app.titleOpen', { conversation: chat.titleOf(chat.open) }) : t('app.title'),
   )

@@ -7,11 +7,9 @@ import {
   type Client,
   type ConnectionState,
   type Conversation,
+  type ConversationList,
   type Message,
-  type MessageRef,
   type Peer,
-  type PendingMessage,
-  type Presence,
   type Timeline,
   type TimelineSnapshot,
 } from '@synod/sdk'
@@ -28,13 +26,13 @@ import { invitationToken } from './invitations/link'
 import { Notifications } from './notifications/notifications.svelte'
 import { Preferences } from './preferences.svelte'
 import { People } from './people/people.svelte'
+import { PresenceWatcher } from './people/presence.svelte'
 
 /** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
 const SHOWN_MAX = 300
 /** Shorter disconnections are not shown. */
 const OFFLINE_DELAY_MS = 2_500
 const NOTICE_MS = 10_000
-const WATCHED_MAX = 500
 /** Of a burst of messages, only the first are announced to screen readers. */
 const ANNOUNCED_MAX = 5
 
@@ -42,8 +40,14 @@ export class Chat {
   me = $state('')
   /** The user whose data is stored, while signed out. */
   owner = $state('')
-  conversations = $state.raw<Conversation[]>([])
-  waiting = $state.raw<PendingMessage[]>([])
+  /** The most recent conversations. With `hasMore`, the user has others: ask the client for those. */
+  recent = $state.raw<ConversationList>({
+    conversations: [],
+    pending: [],
+    loading: true,
+    hasMore: false,
+  })
+  readonly waiting = $derived(this.recent.pending)
   /** The open conversation's timeline. */
   view = $state.raw<TimelineSnapshot | undefined>()
   connection = $state.raw<ConnectionState>({ status: 'connecting' })
@@ -54,7 +58,6 @@ export class Chat {
     this.connection.error?.code === 'unavailable' &&
       (this.showOffline || this.connection.status === 'online'),
   )
-  presence = $state.raw<Record<string, Presence | undefined>>({})
   /** By conversation. */
   readonly typing = new SvelteMap<string, string>()
   /** The ids of the blocked users. */
@@ -94,6 +97,7 @@ export class Chat {
   )
 
   readonly people: People
+  readonly presence: PresenceWatcher
   readonly preferences: Preferences
   readonly backup: Backup
   readonly notifications: Notifications
@@ -101,7 +105,6 @@ export class Chat {
   readonly ready: Promise<void>
   #opened:
     { id: string; timeline: Timeline; unsubscribe(): void; filling?: 'older' | 'full' } | undefined
-  #watched: { users: string; unsubscribe(): void } | undefined
   #offlineTimer: ReturnType<typeof setTimeout> | undefined
   #noticeTimer: ReturnType<typeof setTimeout> | undefined
   /** The messages to announce next, since one delivery can have several. */
@@ -109,14 +112,13 @@ export class Chat {
 
   constructor(readonly client: Client) {
     this.people = new People(client)
+    this.presence = new PresenceWatcher(client)
     this.preferences = new Preferences(client)
     this.backup = new Backup(client, this.preferences)
     this.notifications = new Notifications(this)
     this.ready = new Promise((resolve) =>
-      client.conversations.subscribe(({ conversations, pending }) => {
-        this.conversations = conversations
-        this.waiting = pending
-        this.#watchPresence()
+      client.conversations.subscribe((list) => {
+        this.recent = list
         resolve()
       }),
     )
@@ -166,25 +168,6 @@ export class Chat {
   /** Picks up the blocks of the user's other devices. After a failure, the stored list applies. */
   refreshBlocked(): void {
     this.client.blockedUsers().catch(() => {})
-  }
-
-  #watchPresence(): void {
-    const users = this.conversations
-      .filter(({ peer }) => peer.kind === 'direct' && peer.name !== this.me)
-      .slice(0, WATCHED_MAX)
-      .map(({ peer }) => peer.name)
-      .sort()
-    const previous = this.#watched
-    if (previous?.users === users.join(' ')) return
-    const { subscribe, getSnapshot } = this.client.presence(users)
-    this.presence = getSnapshot()
-    this.#watched = {
-      users: users.join(' '),
-      unsubscribe: subscribe((presence) => {
-        this.presence = presence
-      }),
-    }
-    previous?.unsubscribe()
   }
 
   #announce(message: Message): void {
@@ -246,13 +229,8 @@ export class Chat {
   }
 
   /** Opens a conversation at a message, fetching its surroundings if needed. */
-  async seek({ conversation, seq }: MessageRef): Promise<void> {
-    // Right after sign-in, search can work before the list is loaded.
-    const row = (await this.client.conversations.load()).conversations.find(
-      ({ id }) => id === conversation,
-    )
-    if (!row) return
-    this.show(row.peer)
+  async seek({ peer, seq }: Pick<Message, 'peer' | 'seq'>): Promise<void> {
+    this.show(peer)
     this.#openFromUrl()
     const opened = this.#opened
     this.targetSeq = seq

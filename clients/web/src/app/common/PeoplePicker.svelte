@@ -8,6 +8,8 @@
   import Icon from '../../ui/Icon.svelte'
   import { matchPeople } from '../people/matching'
   import PeopleList, { moveActive } from '../people/PeopleList.svelte'
+  import { ConversationSearch } from './conversation-search.svelte'
+  import SearchOlder from './SearchOlder.svelte'
   import UserName from './UserName.svelte'
   import { t } from '../i18n'
 
@@ -38,8 +40,10 @@
   const query = $derived(toQuery(text))
   const current = $derived(result?.query === query ? result : undefined)
   const found = $derived(current?.found?.users.map(({ userId }) => userId) ?? [])
+  // svelte-ignore state_referenced_locally (a page has one chat)
+  const recent = new ConversationSearch(chat, () => query, { findsUsers: false })
   const contacts = $derived(
-    chat.conversations.flatMap(({ peer }) => (peer.kind === 'direct' ? peer.name : [])),
+    recent.searched.flatMap(({ peer }) => (peer.kind === 'direct' ? peer.name : [])),
   )
   const options = $derived.by(() => {
     const known = query ? matchPeople(contacts, query, (user) => chat.nameOf(user)) : contacts
@@ -176,6 +180,7 @@
     {status}
     {query && isExactOnly ? t('picker.exactOnly') : ''}
   </p>
+  {#if query && isExactOnly}<SearchOlder search={recent} />{/if}
 </div>
 
 <style>

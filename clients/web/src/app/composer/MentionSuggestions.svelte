@@ -3,7 +3,7 @@
   arrow keys move, Enter and Tab choose, and Escape closes the list.
 -->
 <script lang="ts">
-  import { MENTIONS_MAX, type Conversation } from '@synod/sdk'
+  import { MENTIONS_MAX, type Change, type Conversation } from '@synod/sdk'
   import { fitAbove } from '../../ui/menu'
   import type { Chat } from '../chat.svelte'
   import { mentionedIn } from '../message/markup'
@@ -31,7 +31,7 @@
   let dismissed = $state<number>()
 
   const groupId = $derived(conversation.peer.name)
-  const memberCount = $derived(conversation.memberCount)
+  const conversationId = $derived(conversation.id)
   /** Recent senders come first. Offline, they are the only known members. */
   const members = $derived.by(() => {
     const senders = (chat.view?.messages ?? []).map(({ sender }) => sender).reverse()
@@ -50,17 +50,35 @@
   const active = $derived(Math.max(0, options.indexOf(marked ?? '')))
 
   $effect(() => {
-    void memberCount
     if (!chat.online) return
     let isCurrent = true
-    chat.client.getGroup(groupId).then(
-      (group) => {
-        if (isCurrent) fetched = group.members.map(({ userId }) => userId)
-      },
-      () => {},
-    )
+    let isFetching = true
+    // A change is applied, or each join would make every member fetch the whole group.
+    const changes: Change[] = []
+    chat.client
+      .getGroup(groupId)
+      .then(
+        (group) => {
+          // The response may predate the changes that arrived meanwhile.
+          if (isCurrent)
+            fetched = changes.reduce(
+              applyChange,
+              group.members.map(({ userId }) => userId),
+            )
+        },
+        () => {},
+      )
+      .finally(() => {
+        isFetching = false
+      })
+    const unsubscribe = chat.client.on('conversation', ({ change }) => {
+      if (change?.conversation !== conversationId) return
+      if (isFetching) changes.push(change)
+      fetched &&= applyChange(fetched, change)
+    })
     return () => {
       isCurrent = false
+      unsubscribe()
     }
   })
   $effect(() => {
@@ -78,6 +96,11 @@
       for (const name of Object.keys(attributes)) area.removeAttribute(name)
     }
   })
+
+  function applyChange(users: string[], { what }: Change): string[] {
+    if (what.kind === 'added') return [...new Set([...users, ...what.members])]
+    return what.kind === 'removed' ? users.filter((user) => user !== what.member) : users
+  }
 
   /** Returns the members that `body` mentions. */
   export function mentionsIn(body: string): string[] {

@@ -27,7 +27,7 @@
         : t('header.typing')
     if (peer.kind === 'group')
       return t('header.members', { kind: conversation.kind, count: conversation.memberCount })
-    return chat.online ? formatPresence(chat.presence[peer.name]) : ''
+    return chat.online ? formatPresence(chat.presence.of(peer.name)) : ''
   })
 </script>
 

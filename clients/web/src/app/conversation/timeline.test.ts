@@ -51,6 +51,7 @@ function input(over: Partial<TimelineInput>): TimelineInput {
     at: 0,
     read: 0,
     unread: 0,
+    mentions: 0,
     deliveredToAll: 3,
     readByAll: 1,
     draft: '',

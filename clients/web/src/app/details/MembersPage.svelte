@@ -3,6 +3,7 @@
   import { untrack } from 'svelte'
   import { isValidId, type Group, type Member } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
+  import { matchPeople } from '../people/matching'
   import MemberRow from './MemberRow.svelte'
   import PeopleDialog from './PeopleDialog.svelte'
   import { byRole, cursorBefore, PAGE_SIZE } from './members'
@@ -10,27 +11,46 @@
 
   const { chat, group, reload }: { chat: Chat; group: Group; reload: () => Promise<void> } =
     $props()
+  /** Fewer members fit on the screen, and need no search. */
+  const FINDABLE_MIN = 8
   const FIND_DELAY_MS = 250
+  /** The cluster finds members only by id. Of a channel, this many are fetched to search their names. */
+  const NAMED_MAX = 1_000
   const canManage = $derived(group.role !== 'member')
   const isPaged = $derived(group.kind === 'channel' && canManage)
   let query = $state('')
   let limit = $state(PAGE_SIZE)
   let fetched = $state.raw<Member[]>([])
   let next = $state<string | null>(null)
+  /** The first members of a channel, once the user searches. */
+  let named = $state.raw<Member[]>()
   let loading = $state(false)
   let adding = $state(false)
   let problem = $state('')
   let requests = 0
   const prefix = $derived(query.trim())
-  const members = $derived.by(() => {
+  const candidates = $derived.by(() => {
     const known = new Set(group.members.map(({ userId }) => userId))
-    const others = isPaged
-      ? fetched
-          .filter(({ userId }) => !known.has(userId))
-          .map(({ userId }): Member => ({ userId, role: 'member' }))
-      : []
-    return [...byRole(group.members), ...others].filter(({ userId }) => userId.startsWith(prefix))
+    const others = new Set(
+      (isPaged ? [...fetched, ...((prefix && named) || [])] : []).map(({ userId }) => userId),
+    )
+    return [
+      ...byRole(group.members),
+      ...[...others]
+        .filter((userId) => !known.has(userId))
+        .map((userId): Member => ({ userId, role: 'member' })),
+    ]
   })
+  const members = $derived.by(() => {
+    if (!prefix) return candidates
+    const byId = new Map(candidates.map((member) => [member.userId, member]))
+    return matchPeople([...byId.keys()], prefix, (user) => chat.nameOf(user)).map((user) =>
+      byId.get(user)!,
+    )
+  })
+  const awaitsNames = $derived(
+    prefix !== '' && chat.online && candidates.some(({ userId }) => !chat.people.profile(userId)),
+  )
 
   /** Fetches the page after `after`, or without it the first one. */
   async function fetchPage(after?: string) {
@@ -45,6 +65,8 @@
               after: after ?? cursorBefore(wanted),
               limit: PAGE_SIZE,
             })
+      if (wanted)
+        named ??= (await chat.client.listMembers(group.groupId, { limit: NAMED_MAX })).members
       if (request !== requests) return
       fetched = [...(after ? fetched : []), ...page.members]
       next = page.next?.startsWith(wanted) ? page.next : null
@@ -67,10 +89,14 @@
   }
   async function add(users: string[]) {
     await chat.client.addMembers(group.groupId, users)
+    named = undefined
     await Promise.all([reload(), isPaged && fetchPage()])
   }
   async function changed(user: string, isGone: boolean) {
-    if (isGone) fetched = fetched.filter(({ userId }) => userId !== user)
+    if (isGone) {
+      fetched = fetched.filter(({ userId }) => userId !== user)
+      named = named?.filter(({ userId }) => userId !== user)
+    }
     await reload()
   }
 </script>
@@ -85,7 +111,7 @@
   </button>{/if}
 {#if !canManage && group.kind === 'channel'}
   <p class="small soft">{t('members.hidden')}</p>
-{:else if group.memberCount > PAGE_SIZE || query}
+{:else if group.memberCount >= FINDABLE_MIN || query}
   <input
     type="search"
     bind:value={query}
@@ -98,8 +124,13 @@
 <ul>
   {#each members.slice(0, limit) as member (member.userId)}
     <MemberRow {chat} {group} {member} changed={(isGone) => changed(member.userId, isGone)} />
-  {:else}<li class="soft">{loading ? t('log.loading') : t('members.none')}</li>{/each}
+  {:else}<li class="soft">
+      {loading ? t('log.loading') : awaitsNames ? t('members.searching') : t('members.none')}
+    </li>{/each}
 </ul>
+{#if prefix && isPaged && group.memberCount > NAMED_MAX}
+  <p class="small soft">{t('members.partlySearched', { count: NAMED_MAX })}</p>
+{/if}
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 {#if members.length > limit || (isPaged && next)}<button onclick={showMore} disabled={loading}>
     {t('members.more')}

@@ -4,7 +4,12 @@
   import { t } from '../i18n'
 
   const { chat }: { chat: Chat } = $props()
-  const hasEncrypted = $derived(chat.conversations.some((row) => row.encrypted))
+  const hasEncrypted = $derived(
+    chat.open?.encrypted ||
+      chat.recent.conversations.some((row) => row.encrypted) ||
+      // Of older conversations, only a backup tells that some are encrypted.
+      (chat.recent.hasMore && chat.backup.status.state !== 'none'),
+  )
   const reason = $derived.by(() => {
     if (!hasEncrypted) return undefined
     const { state, stopped, problem } = chat.backup.status

@@ -59,7 +59,7 @@
     {#if item.message.replyTo > 0 && !deleted && !(inThread && item.message.replyTo === item.message.thread)}
       <button
         class="quote small"
-        onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}
+        onclick={() => chat.seek({ peer: conversation.peer, seq: item.message.replyTo })}
       >
         {#if item.repliedTo}<MessagePreview
             who={chat.nameOf(item.repliedTo.sender)}

@@ -9,7 +9,8 @@
   import Icon from '../../ui/Icon.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
   import { messageSummary } from '../format'
-  import { containsText } from '../sidebar/search'
+  import { ConversationSearch } from '../common/conversation-search.svelte'
+  import SearchOlder from '../common/SearchOlder.svelte'
   import { t } from '../i18n'
 
   const { chat, message, close }: { chat: Chat; message: Message; close: () => void } = $props()
@@ -22,13 +23,11 @@
   const closed = new AbortController()
   onDestroy(() => closed.abort())
 
-  const matches = (row: Conversation) =>
-    !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())
+  // svelte-ignore state_referenced_locally (a page has one chat)
+  const search = new ConversationSearch(chat, () => query.trim())
   const isWritable = ({ kind, peer, canPost, left }: Conversation) =>
     kind === 'direct' ? !chat.blocked.includes(peer.name) : canPost && !left
-  const targets = $derived(
-    chat.conversations.filter((row) => isWritable(row) && matches(row)).slice(0, SHOWN_MAX),
-  )
+  const targets = $derived(search.matches.filter(isWritable).slice(0, SHOWN_MAX))
   const chosen = $derived(targets.find(({ id }) => id === chosenId))
 
   async function forward() {
@@ -75,8 +74,9 @@
             {t('forward.encrypted')}
           </span>{/if}
       </label>
-    {:else}<p class="soft">{t('forward.none')}</p>{/each}
+    {:else}<p class="soft">{search.isLoading ? t('log.loading') : t('forward.none')}</p>{/each}
   </div>
+  {#if query.trim()}<SearchOlder {search} />{/if}
   {#if chosen && message.encryption && !chosen.encrypted && !chosen.encryptionRequested}
     <p class="small problem" role="alert">{t('forward.notEncrypted')}</p>
   {/if}

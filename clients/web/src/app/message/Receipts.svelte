@@ -2,13 +2,12 @@
 <script lang="ts">
   import { onMount } from 'svelte'
   import type { Message, MessageReceipts } from '@synod/sdk'
-  import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
   import Section from '../../ui/Section.svelte'
   import Sheet from '../../ui/Sheet.svelte'
   import { messageSummary } from '../format'
-  import UserName from '../common/UserName.svelte'
+  import UserList from './UserList.svelte'
   import { t } from '../i18n'
 
   const { chat, message, close }: { chat: Chat; message: Message; close: () => void } = $props()
@@ -40,10 +39,7 @@
 
 {#snippet list(title: string, users: string[])}
   <Section {title}>
-    <!-- svelte-ignore a11y_no_noninteractive_tabindex (what scrolls must be reached by keyboard) -->
-    <ul tabindex="0" aria-label={title}>
-      {#each users as user (user)}<li><Avatar {user} size="small" /><UserName {user} /></li>{/each}
-    </ul>
+    <UserList label={title} {users} />
   </Section>
 {/snippet}
 
@@ -66,18 +62,6 @@
     margin-bottom: 1rem;
     padding-inline-start: 0.6rem;
     border-inline-start: 3px solid var(--accent);
-  }
-  ul {
-    display: grid;
-    grid-template-columns: minmax(0, 1fr);
-    gap: 0.4rem;
-    max-height: 28dvh;
-    overflow-y: auto;
-  }
-  li {
-    display: flex;
-    align-items: center;
-    gap: 0.6rem;
   }
   .hint,
   .problem {

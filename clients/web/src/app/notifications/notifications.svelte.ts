@@ -15,7 +15,7 @@ export class Notifications {
   /** Whether notifications also arrive while the page is closed. */
   push = $state<'off' | 'starting' | 'on' | 'failed'>('off')
   #worker = $state.raw<ServiceWorkerRegistration>()
-  /** The conversation of a clicked notification, until it is in the list. */
+  /** The conversation of a clicked notification, until it is open. */
   #clicked = $state(LINK.exec(location.hash)?.[1])
 
   constructor(private readonly chat: Chat) {
@@ -49,10 +49,17 @@ export class Notifications {
   }
 
   #openClicked(): void {
-    const row = this.#clicked && this.chat.conversations.find(({ id }) => id === this.#clicked)
-    if (!row) return
-    this.#clicked = undefined
-    this.chat.show(row.peer)
+    const id = this.#clicked
+    if (!id || !this.chat.me) return
+    void this.chat.online // Offline, a conversation that is not stored opens after the reconnect.
+    this.chat.client.conversation(id).then(
+      (row) => {
+        if (this.#clicked !== id) return
+        this.#clicked = undefined
+        if (row) this.chat.show(row.peer)
+      },
+      () => {},
+    )
   }
 
   #runNotifier(): (() => void) | undefined {
@@ -70,7 +77,9 @@ export class Notifications {
     return () => notifier.close()
   }
 
-  #describe(message: Message, conversation: Conversation) {
+  async #describe(message: Message, conversation: Conversation) {
+    // No row may show this conversation, and then nothing has loaded its names.
+    await this.chat.people.load([message.sender, ...(message.mentions ?? [])])
     const text = messageSummary(message, this.chat).slice(0, BODY_LENGTH_MAX)
     const isNamed = conversation.kind === 'group' && !message.system
     const body = !this.chat.preferences.values.notifyWithText

@@ -8,6 +8,7 @@ import { t } from '../i18n'
 
 /** A file of 64 KiB can decode to gigabytes. Larger avatars are not shown. */
 const AVATAR_SIDE_PX_MAX = 2048
+const LOAD_TIMEOUT_MS = 2_000
 
 export class People {
   readonly #client: Client
@@ -42,6 +43,23 @@ export class People {
       this.#readers.set(userId, read)
     }
     return read()
+  }
+
+  /** For names that are read outside an effect. Resolves when the profiles are known, or after a short time. */
+  async load(userIds: string[]): Promise<void> {
+    const loadOne = (userId: string) =>
+      new Promise<void>((resolve) => {
+        const { subscribe, getSnapshot } = this.#client.profiles.observe(userId)
+        if (getSnapshot()) return resolve()
+        const timer = setTimeout(finish, LOAD_TIMEOUT_MS)
+        const unsubscribe = subscribe(finish)
+        function finish() {
+          clearTimeout(timer)
+          unsubscribe()
+          resolve()
+        }
+      })
+    await Promise.all(userIds.map(loadOne))
   }
 
   /** Returns the display name, or the id if there is none or it is not known yet. */

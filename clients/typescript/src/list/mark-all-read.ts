@@ -1,0 +1,64 @@
+// Marks every unread conversation as read, including those that the device has not stored.
+
+import { SynodError } from '../errors.js'
+import type { Conversation } from '../records.js'
+import type { RestClient } from '../rest.js'
+
+/** Each confirmation is a replicated write, so they go a few at a time, with a pause in between. */
+const BATCH_SIZE = 10
+const PAUSE_MS = 100
+const PAGE_SIZE = 100
+/** Refusals of a conversation that has gone since it was listed. */
+const GONE_CODES = new Set(['no_such_conversation', 'not_a_member'])
+
+export interface ReadMarker {
+  readonly me: string
+  readonly rest: Pick<RestClient, 'conversations' | 'call'>
+  /** Throws if `me` has signed out, or the client is closed. */
+  checkActive(): void
+  /** The cluster has stored that these conversations are read up to their `last`. */
+  onConfirmed(entries: Conversation[]): Promise<void>
+  /** Confirms over the connection, which says what was unreadable and waits for what has yet to be decrypted. */
+  markEncrypted(entries: Conversation[]): Promise<void>
+}
+
+export async function markAllRead(marker: ReadMarker): Promise<void> {
+  const { me, rest } = marker
+  const sleep = async (ms: number) => {
+    await new Promise((resolve) => setTimeout(resolve, ms))
+    marker.checkActive()
+  }
+  const withinRateLimit = async <T>(call: () => Promise<T>): Promise<T> => {
+    for (;;) {
+      try {
+        return await call()
+      } catch (error) {
+        if (!(error instanceof SynodError) || error.code !== 'rate_limited') throw error
+        await sleep(Math.max(PAUSE_MS, error.problem.retryAfter))
+      }
+    }
+  }
+  const confirm = ({ id, last }: Conversation) =>
+    withinRateLimit(() =>
+      rest.call('PUT', `/v1/conversations/${id}/read`, { sequence: last }),
+    ).catch((error: unknown) => {
+      if (!(error instanceof SynodError) || !GONE_CODES.has(error.code)) throw error
+    })
+
+  for (let after: string | null = ''; after !== null;) {
+    const query: { after: string } = { after }
+    const { entries, next } = await withinRateLimit(() =>
+      rest.conversations({ ...query, filter: { unread: true }, limit: PAGE_SIZE }, me),
+    )
+    marker.checkActive()
+    while (entries.length > 0) {
+      const batch = entries.splice(0, BATCH_SIZE)
+      const plain = batch.filter(({ encrypted }) => !encrypted)
+      await Promise.all(plain.map(confirm))
+      await marker.onConfirmed(plain)
+      await marker.markEncrypted(batch.filter(({ encrypted }) => encrypted))
+      await sleep(PAUSE_MS)
+    }
+    after = next
+  }
+}

@@ -1,0 +1,376 @@
+// Fetches the parts of the conversation list that are needed, in the leader tab. See state.ts for
+// what the device knows of the list.
+//
+// Requests wait in one bounded queue, in which equal ones are merged. Only entries of different
+// conversations are fetched at the same time, so an older response never overwrites a newer one.
+
+import { SynodError } from '../errors.js'
+import { ExpiryTimer } from '../expiry.js'
+import type { ConversationId } from '../ids.js'
+import { needsRole, type Conversation } from '../records.js'
+import type { ListResponse, RestClient } from '../rest.js'
+import type { Store, StoreUpdate } from '../store.js'
+import type { ConversationFilter } from '../types.js'
+import { filterQuery } from './keys.js'
+import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
+import type { ListContext, MergedEntry } from './store.js'
+
+/** What a view lacks. It repeats the request whenever it reads the store, until it has that. */
+export type ListRequest =
+  | { kind: 'entry'; id: ConversationId }
+  /** `page` is the number of pages that the view has seen. */
+  | { kind: 'page'; filter: ConversationFilter; page: number }
+  | { kind: 'unread' }
+  /** A call has fetched and stored these entries by itself. */
+  | { kind: 'merged'; entries: MergedEntry[] }
+
+/**
+ * `shown`: fetched unless it is current by then. `changed`: fetched in any case. `joined`: also fetched
+ * again while it is absent, since the list lags behind a join.
+ */
+const REASONS = ['shown', 'changed', 'joined'] as const
+type Reason = (typeof REASONS)[number]
+
+type Work =
+  | { kind: 'changes' }
+  | { kind: 'entry'; id: ConversationId; reason: Reason }
+  | { kind: 'role'; id: ConversationId }
+  | Extract<ListRequest, { kind: 'page' | 'unread' }>
+
+interface Task {
+  key: string
+  work: Work
+  attempts: number
+  notBefore: number
+  /** The list's changes were asked for in its place, and did not have it. */
+  isCovered?: boolean
+}
+
+const PRIORITIES: Work['kind'][] = ['changes', 'entry', 'page', 'unread', 'role']
+const TASKS_MAX = 200
+/** Entries, or roles, that are fetched at the same time. */
+const REQUESTS_MAX = 4
+/** If more entries than this have changed, one request for the list's changes replaces theirs. */
+const BURST_ENTRIES = 8
+/** The most pages of changes in one absence. Pages can be short. */
+const CHANGE_PAGES_MAX = 20
+const RETRY_INITIAL_MS = 3_000
+const RETRY_MS_MAX = 30_000
+/** The first delay before an entry that lags behind a join is fetched again. */
+const JOIN_RETRY_MS = 400
+/** Attempts after which a refused request, or the wait for a joined conversation, is given up. */
+const ATTEMPTS_MAX = 6
+/** Minimum interval between requests for the unread total. */
+const UNREAD_INTERVAL_MS = 1_000
+
+export interface ListListener {
+  isConnected(): boolean
+  onStoreChanged(updates: StoreUpdate[]): void
+  onMerged(entries: MergedEntry[]): void
+  /** The device has caught up with the list. */
+  onSynced(): void
+}
+
+export class ListSync {
+  readonly #tasks = new Map<string, Task>()
+  readonly #expiry = new ExpiryTimer(
+    () => this.store.expiringGroups(),
+    () => this.sync(),
+  )
+  /** The requests in flight, and the conversations whose entries a frame has overtaken meanwhile. */
+  #round: { tasks: Task[]; overtaken: Set<ConversationId> } | undefined
+  #timer: ReturnType<typeof setTimeout> | undefined
+  /** Views wait for the first connection attempt, since the changes may answer their requests. */
+  #isStarted = false
+  #isStopped = false
+  #isUnreadStale = true
+  #unreadAt = -Infinity
+
+  constructor(
+    private readonly me: string,
+    private readonly store: Store,
+    private readonly rest: Pick<RestClient, 'conversations' | 'conversation' | 'unread' | 'group'>,
+    private readonly listener: ListListener,
+  ) {}
+
+  stop(): void {
+    this.#isStopped = true
+    this.#round = undefined
+    this.#expiry.stop()
+    clearTimeout(this.#timer)
+  }
+
+  /** Catches up without waiting for the responses of the previous node. */
+  onConnected(): void {
+    for (const task of this.#round?.tasks ?? [])
+      if (!this.#tasks.has(task.key)) this.#tasks.set(task.key, task)
+    this.#round = undefined
+    for (const task of this.#tasks.values()) task.notBefore = 0
+    this.sync()
+  }
+
+  /** A network may pass requests but no connection, and a new device has nothing else to show. */
+  async onDialFailed(): Promise<void> {
+    const list = await this.store.listState().catch(() => undefined)
+    this.#isStarted = true
+    if (list && !isLoaded(list)) this.sync()
+    else this.#schedule(0)
+  }
+
+  /** Asks for the changes of the list, or on a new device for its first page. */
+  sync(): void {
+    this.#isStarted = true
+    this.#add({ kind: 'changes' })
+  }
+
+  request(request: ListRequest): void {
+    if (request.kind === 'entry') this.fetchEntry(request.id, 'shown')
+    else if (request.kind === 'page') this.#add(request)
+    else if (request.kind === 'merged') this.#onMerged(request.entries)
+    else if (this.#isUnreadStale) this.#add(request, this.#unreadAt + UNREAD_INTERVAL_MS)
+  }
+
+  fetchEntry(id: ConversationId, reason: Reason): void {
+    // The response in flight may predate the reason, so it must not count as the answer.
+    if (reason !== 'shown') this.onEntryChanged(id)
+    this.#add({ kind: 'entry', id, reason })
+  }
+
+  /** Notes that a frame changed an entry in a way that a response in flight would undo. */
+  onEntryChanged(id: ConversationId): void {
+    this.#round?.overtaken.add(id)
+  }
+
+  onUnreadChanged(): void {
+    this.#isUnreadStale = true
+  }
+
+  onRetentionChanged(): void {
+    this.#expiry.onRetentionChanged()
+  }
+
+  #add(work: Work, notBefore = 0): void {
+    const key = keyOf(work)
+    const queued = this.#tasks.get(key)
+    if (queued) {
+      if (rankOf(work) >= rankOf(queued.work)) queued.work = work
+    } else if (this.#tasks.size < TASKS_MAX || work.kind === 'changes') {
+      this.#tasks.set(key, { key, work, attempts: 0, notBefore })
+    } else if (rankOf(work) > 0) {
+      // The changes have what does not fit. A view repeats its request by itself.
+      this.sync()
+    }
+    this.#schedule(0)
+  }
+
+  #schedule(delay: number): void {
+    clearTimeout(this.#timer)
+    if (this.#isStarted && !this.#isStopped && !this.#round && delay !== Infinity)
+      this.#timer = setTimeout(() => void this.#run(), delay)
+  }
+
+  async #run(): Promise<void> {
+    for (let tasks = this.#takeDue(); tasks.length > 0; tasks = this.#takeDue()) {
+      const round = { tasks, overtaken: new Set<ConversationId>() }
+      const isStale = () => this.#round !== round
+      this.#round = round
+      await Promise.all(
+        tasks.map((task) =>
+          this.#perform(task, isStale).catch((error: unknown) => {
+            if (!isStale()) this.#onFailed(task, error)
+          }),
+        ),
+      )
+      if (isStale()) return
+      this.#round = undefined
+    }
+    this.#schedule(
+      Math.min(...[...this.#tasks.values()].map(({ notBefore }) => notBefore)) - Date.now(),
+    )
+  }
+
+  /** Removes from the queue the tasks to run next. */
+  #takeDue(): Task[] {
+    const now = Date.now()
+    const due = () => [...this.#tasks.values()].filter(({ notBefore }) => notBefore <= now)
+    const burst = due().filter(({ work, isCovered }) => rankOf(work) > 0 && !isCovered)
+    if (burst.length > BURST_ENTRIES) {
+      for (const task of burst) task.isCovered = true
+      this.sync()
+    }
+    const ready = due()
+    const kind = PRIORITIES.find((kind) => ready.some(({ work }) => work.kind === kind))
+    // The latest request goes first, since it is that of the conversation that was just opened.
+    const tasks = ready
+      .filter(({ work }) => work.kind === kind)
+      .slice(kind === 'page' ? -1 : -REQUESTS_MAX)
+    for (const { key } of tasks) this.#tasks.delete(key)
+    clearTimeout(this.#timer)
+    return tasks
+  }
+
+  /** Without a connection nothing is retried: the next one catches up. */
+  #onFailed(task: Task, error: unknown): void {
+    const problem = error instanceof SynodError ? error.problem : undefined
+    const isGivenUp =
+      problem?.retryable === false && task.attempts >= ATTEMPTS_MAX && task.work.kind !== 'changes'
+    if (isGivenUp || !this.listener.isConnected()) return
+    const backoff = Math.min(RETRY_MS_MAX, RETRY_INITIAL_MS * 2 ** task.attempts)
+    this.#retry(task, Math.max(backoff, problem?.retryAfter ?? 0))
+  }
+
+  #retry(task: Task, delay: number): void {
+    this.#tasks.set(task.key, {
+      ...task,
+      attempts: task.attempts + 1,
+      notBefore: Date.now() + delay,
+    })
+  }
+
+  async #perform(task: Task, isStale: () => boolean): Promise<void> {
+    const { work } = task
+    const list = await this.store.listState()
+    switch (work.kind) {
+      case 'changes':
+        return this.#catchUp(task, list, isStale)
+      case 'entry': {
+        const { id, reason } = work
+        if (reason === 'shown' && isCurrent(list, id, await this.store.conversation(id))) return
+        const response = await this.rest.conversation(id, this.me)
+        if (response) return this.#merge(response, {}, isStale)
+        if (reason === 'joined' && task.attempts + 1 < ATTEMPTS_MAX)
+          return this.#retry(task, JOIN_RETRY_MS * 2 ** task.attempts)
+        return this.#merge(undefined, { absent: { id, at: Date.now() } }, isStale)
+      }
+      case 'page': {
+        const { filter, page } = work
+        const { after, pages } = cursorOf(list, filter)
+        if (!isLoaded(list) || after === null || pages !== page) return
+        const response = await this.rest.conversations({ filter, after }, this.me)
+        return this.#merge(response, { page: { filter, next: response.next } }, isStale)
+      }
+      case 'unread':
+        return this.#fetchUnread(isStale)
+      case 'role':
+        return this.#fetchRole(work.id, isStale)
+    }
+  }
+
+  async #catchUp(task: Task, old: ListState, isStale: () => boolean): Promise<void> {
+    this.#isUnreadStale = true
+    const isCaughtUp = old.token !== '' && (await this.#fetchChanges(old, isStale))
+    if (isStale()) return
+    let isIncomplete = false
+    if (!isCaughtUp) {
+      const response = await this.rest.conversations({}, this.me)
+      const { next, token, unavailable } = response
+      await this.#merge(response, { page: { filter: {}, next, isFirst: true }, token }, isStale)
+      isIncomplete = unavailable.length > 0
+    }
+    const { missing, token } = await this.store.listState()
+    const expiring = await this.store.expiringGroups()
+    if (isStale()) return
+    if (isIncomplete && !token) this.#onFailed(task, undefined)
+    else for (const id of missing) this.#addMissing(id)
+    this.#expiry.onListFetched(expiring)
+    this.listener.onSynced()
+  }
+
+  /** Returns false if the changes are lost, or if they cost more than fetching the stored pages again. */
+  async #fetchChanges(list: ListState, isStale: () => boolean): Promise<boolean> {
+    let since = list.token
+    let budget = LIST_PAGE_SIZE * Math.max(1, cursorOf(list, {}).pages)
+    for (let pages = 0; pages < CHANGE_PAGES_MAX && budget > 0 && !isStale(); pages += 1) {
+      const response = await this.rest.conversations({ since }, this.me).catch((error: unknown) => {
+        if (error instanceof SynodError && [400, 410, 422].includes(error.status ?? 0)) return
+        throw error
+      })
+      if (!response) return false
+      const { entries, removed, next, token } = response
+      await this.#merge(response, { removed, token }, isStale)
+      if (next === null) return true
+      since = token
+      budget -= entries.length
+    }
+    return false
+  }
+
+  async #merge(
+    response: ListResponse | undefined,
+    context: ListContext,
+    isStale: () => boolean,
+  ): Promise<void> {
+    const { entries = [], unavailable = [], profiles = [] } = response ?? {}
+    const { updates, merged } = await this.store.mergeList(
+      entries,
+      { ...context, unavailable, profiles },
+      isStale,
+    )
+    if (isStale()) return
+    const overtaken = this.#round!.overtaken
+    for (const id of [...entries.map(({ id }) => id), ...(context.removed ?? [])]) {
+      if (overtaken.delete(id)) this.#add({ kind: 'entry', id, reason: 'changed' })
+      else if (!context.removed?.includes(id)) this.#tasks.delete(`entry ${id}`)
+    }
+    for (const id of unavailable.slice(0, TASKS_MAX / 2)) this.#addMissing(id)
+    this.#onMerged(merged)
+    this.listener.onStoreChanged(updates)
+  }
+
+  #onMerged(merged: MergedEntry[]): void {
+    const rows = merged.map(({ row }) => row)
+    for (const { id } of rows.filter(needsRole)) this.#add({ kind: 'role', id })
+    this.#expiry.onEntriesFetched(rows)
+    this.listener.onMerged(merged)
+  }
+
+  #addMissing(id: ConversationId): void {
+    const work = { kind: 'entry', id, reason: 'changed' } as const
+    const key = keyOf(work)
+    // The changes would report it as unavailable again, so it is no part of a burst.
+    if (!this.#tasks.has(key) && this.#tasks.size < TASKS_MAX / 2)
+      this.#tasks.set(key, {
+        key,
+        work,
+        attempts: 0,
+        notBefore: Date.now() + RETRY_INITIAL_MS,
+        isCovered: true,
+      })
+  }
+
+  async #fetchUnread(isStale: () => boolean): Promise<void> {
+    if (!this.#isUnreadStale) return
+    this.#isUnreadStale = false
+    this.#unreadAt = Date.now()
+    try {
+      await this.store.saveUnreadTotal(this.me, await this.rest.unread(), isStale)
+    } catch (error) {
+      this.#isUnreadStale = true
+      throw error
+    }
+    if (!isStale()) this.listener.onStoreChanged([])
+  }
+
+  /** An entry does not say whether this user may post in a channel. */
+  async #fetchRole(id: ConversationId, isStale: () => boolean): Promise<void> {
+    const row = await this.store.conversation(id)
+    if (!row || !needsRole(row)) return
+    const channel = await this.rest.group(row.peer.name)
+    if (isStale()) return
+    await this.store.saveRole(id, channel, lastKnownChange(row))
+    this.listener.onStoreChanged([])
+  }
+}
+
+function keyOf(work: Work): string {
+  if (work.kind === 'page') return `page ${filterQuery(work.filter)}`
+  return 'id' in work ? `${work.kind} ${work.id}` : work.kind
+}
+
+function rankOf(work: Work): number {
+  return work.kind === 'entry' ? REASONS.indexOf(work.reason) : 0
+}
+
+function lastKnownChange({ changes, listedChanges = 0 }: Conversation): number {
+  return Math.max(changes, listedChanges)
+}

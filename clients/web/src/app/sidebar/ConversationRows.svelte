@@ -1,0 +1,158 @@
+<!-- Conversations as links, with their last message and unread count. -->
+<script lang="ts">
+  import type { Conversation } from '@synod/sdk'
+  import Icon from '../../ui/Icon.svelte'
+  import VirtualList from '../../ui/VirtualList.svelte'
+  import type { Chat } from '../chat.svelte'
+  import Avatar from '../common/Avatar.svelte'
+  import Boundary from '../common/Boundary.svelte'
+  import ConversationName from '../common/ConversationName.svelte'
+  import MessagePreview from '../common/MessagePreview.svelte'
+  import { formatShortDate, messageSummary } from '../format'
+  import { t } from '../i18n'
+  import { plainText } from '../message/markup'
+  import { pinnedFirst } from './inbox'
+  import UnreadBadge from './UnreadBadge.svelte'
+
+  interface Props {
+    chat: Chat
+    conversations: Conversation[]
+    scroller: HTMLElement | undefined
+    hasMore?: boolean
+    onNearEnd?: () => void
+  }
+  const { chat, conversations, ...list }: Props = $props()
+
+  function preview({ id, lastMessage, peer }: Conversation): { who?: string; what: string } {
+    const next = chat.waiting.findLast((message) => message.conversation === id)
+    if (next)
+      return { who: t('sidebar.you'), what: plainText(next, chat) || next.files[0]?.name || '' }
+    if (!lastMessage) return { what: t('sidebar.noMessages') }
+    const who = lastMessage.system
+      ? ''
+      : lastMessage.sender === chat.me
+        ? t('sidebar.you')
+        : peer.kind === 'group'
+          ? chat.nameOf(lastMessage.sender)
+          : ''
+    return { who, what: messageSummary(lastMessage, chat) }
+  }
+
+  /** Returns the time of the message in the preview. An imported one is older than its conversation. */
+  function previewTime({ id, lastMessage, at }: Conversation): number {
+    return (
+      chat.waiting.findLast((message) => message.conversation === id)?.at ?? lastMessage?.at ?? at
+    )
+  }
+</script>
+
+<VirtualList
+  items={pinnedFirst(conversations)}
+  keyOf={({ id }) => id}
+  rowHeightRem={3.875}
+  {...list}
+>
+  {#snippet row(row)}
+    {@const at = previewTime(row)}
+    <Boundary what="conversation">
+      <a
+        href="#{row.peer.kind === 'group' ? '+' : '@'}{encodeURIComponent(row.peer.name)}"
+        aria-current={chat.open?.id === row.id ? 'page' : undefined}
+      >
+        <Avatar
+          user={row.peer.kind === 'direct' ? row.peer.name : undefined}
+          name={row.title}
+          group={row.peer.kind === 'group'}
+          online={row.peer.kind === 'direct' &&
+            chat.online &&
+            chat.presence.of(row.peer.name)?.online}
+        />
+        <span class="cut title" class:unread={row.unread > 0}>
+          <ConversationName conversation={row} />
+        </span>
+        <span class="when small soft">
+          {#if row.pinned}<Icon name="pin" size={14} /><span class="sr-only">
+              {t('sidebar.pinned')}
+            </span>{/if}
+          {#if row.muted}<Icon name="muted" size={14} /><span class="sr-only">
+              {t('notifications.muted')}
+            </span>{/if}
+          <time datetime={new Date(at).toISOString()}>{formatShortDate(at)}</time>
+        </span>
+        <span class="small soft preview">
+          {#if chat.typing.get(row.id)}<em>
+              {t('sidebar.typing')}
+            </em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft">
+              <MessagePreview who={t('sidebar.draft')} what={row.draft} />
+            </span>{:else}<MessagePreview {...preview(row)} />{/if}
+        </span>
+        <span class="badges">
+          {#if row.mentions > 0}<span class="mentioned">
+              <Icon name="mention" size={14} /><span class="sr-only">
+                {t('sidebar.mentions', { count: row.mentions })}
+              </span>
+            </span>{/if}
+          <UnreadBadge
+            unread={{ count: row.unread, capped: row.unreadCapped ?? false }}
+            muted={row.muted}
+          />
+        </span>
+      </a>
+    </Boundary>
+  {/snippet}
+</VirtualList>
+
+<style>
+  a {
+    display: grid;
+    grid-template-columns: auto 1fr auto;
+    column-gap: 0.8rem;
+    align-items: center;
+    align-content: center;
+    padding-inline: 0.6rem;
+    border-radius: var(--round);
+    color: inherit;
+    text-decoration: none;
+  }
+  a:hover {
+    background: var(--paper);
+  }
+  a:focus-visible {
+    outline-offset: -2px;
+  }
+  a[aria-current] {
+    background: var(--raised);
+  }
+  a > :global(.avatar) {
+    grid-row: span 2;
+  }
+  .unread {
+    font-weight: 700;
+  }
+  .preview {
+    grid-column: 2;
+    min-width: 0;
+  }
+  .when,
+  .badges {
+    position: relative;
+    display: flex;
+    align-items: center;
+    justify-self: end;
+    gap: 0.3rem;
+  }
+  .mentioned {
+    display: grid;
+    place-items: center;
+    width: 1.15rem;
+    height: 1.15rem;
+    border-radius: 50%;
+    background: var(--accent);
+    color: var(--on-accent);
+  }
+  em,
+  .draft :global(bdi) {
+    color: var(--accent);
+    font-style: normal;
+  }
+</style>

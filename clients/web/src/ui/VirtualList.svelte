@@ -1,0 +1,109 @@
+<!-- A list of rows of equal height, inside an element that scrolls. Only the rows in view are rendered. -->
+<script lang="ts" generics="Item">
+  import { untrack, type Snippet } from 'svelte'
+  import { renderedIndexes, shiftAt, type RowRange } from './visible-rows'
+
+  interface Props {
+    items: Item[]
+    keyOf: (item: Item) => string
+    rowHeightRem: number
+    /** The ancestor that scrolls. The list notices changes in the size of its children. */
+    scroller: HTMLElement | undefined
+    label?: string
+    /** `items` is only the start of the list. */
+    hasMore?: boolean
+    /** Called when the end comes into view, and again only after `items` has changed in length. */
+    onNearEnd?: () => void
+    row: Snippet<[Item]>
+  }
+  const { items, keyOf, rowHeightRem, scroller, label, hasMore, onNearEnd, row }: Props = $props()
+  const NEAR_END_ROWS = 10
+
+  let list: HTMLElement
+  let visible = $state.raw<RowRange>({ start: 0, end: 0 })
+  let focusedKey = $state<string>()
+  const keys = $derived(items.map(keyOf))
+  const focused = $derived(focusedKey === undefined ? -1 : keys.indexOf(focusedKey))
+  const rendered = $derived(
+    renderedIndexes(items.length, visible, focused).map((index) => ({
+      index,
+      key: keys[index]!,
+      item: items[index]!,
+    })),
+  )
+  /** The number of items while the end is in view and more exist; otherwise 0. */
+  const lengthAtEnd = $derived(
+    hasMore && visible.end > 0 && visible.end + NEAR_END_ROWS >= items.length ? items.length : 0,
+  )
+
+  const rowHeightPx = () =>
+    rowHeightRem * parseFloat(getComputedStyle(document.documentElement).fontSize)
+
+  function measure() {
+    // A hidden list keeps its rows, and so its place.
+    if (!scroller?.clientHeight) return
+    const top = scroller.getBoundingClientRect().top - list.getBoundingClientRect().top
+    const start = Math.floor(top / rowHeightPx())
+    const end = Math.ceil((top + scroller.clientHeight) / rowHeightPx())
+    if (start !== visible.start || end !== visible.end) visible = { start, end }
+  }
+
+  $effect(() => {
+    if (!scroller) return
+    // The browser would anchor to what follows the list, and so scroll past every page that loads.
+    scroller.style.overflowAnchor = 'none'
+    const sizes = new ResizeObserver(measure)
+    for (const element of [scroller, ...scroller.children]) sizes.observe(element)
+    const listening = new AbortController()
+    scroller.addEventListener('scroll', measure, { passive: true, signal: listening.signal })
+    return () => {
+      sizes.disconnect()
+      listening.abort()
+    }
+  })
+
+  // Keeps the visible rows in place when others are added or removed above them.
+  let previousKeys: string[] = []
+  $effect(() => {
+    const current = keys
+    const element = scroller
+    untrack(() => {
+      const shift = visible.start > 0 ? shiftAt(visible.start, previousKeys, current) : 0
+      if (shift !== 0) element?.scrollBy(0, shift * rowHeightPx())
+      previousKeys = current
+      measure()
+    })
+  })
+
+  $effect(() => {
+    if (lengthAtEnd > 0) untrack(() => onNearEnd?.())
+  })
+</script>
+
+<ul bind:this={list} aria-label={label} style:height="{items.length * rowHeightRem}rem">
+  {#each rendered as { index, key, item } (key)}
+    <li
+      aria-posinset={index + 1}
+      aria-setsize={hasMore ? -1 : items.length}
+      style:top="{index * rowHeightRem}rem"
+      style:height="{rowHeightRem}rem"
+      onfocusin={() => {
+        focusedKey = key
+      }}
+    >
+      {@render row(item)}
+    </li>
+  {/each}
+</ul>
+
+<style>
+  ul {
+    position: relative;
+  }
+  li {
+    position: absolute;
+    inset-inline: 0;
+    display: grid;
+    grid-template: minmax(0, 1fr) / minmax(0, 1fr);
+  }
+</style>
