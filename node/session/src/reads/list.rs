@@ -114,9 +114,12 @@ impl ReadList {
         let mut others = self.required.clone();
         if !live.is_whole_list {
             list.more = self.find_backlog(shard, device.as_ref(), &mut others)?;
-            self.find_recent(shard, &mut others)?;
             list.is_tracked = list.is_tracked
                 && self.find_changed(shard, |id| has_changed(id) == Some(true), &mut others)?;
+            // A resumed connection is sent only the statuses that have changed.
+            if !list.is_tracked {
+                self.find_recent(shard, &mut others)?;
+            }
         }
         let mut entries: BTreeMap<_, _> =
             live.entries.into_iter().map(|(id, it)| (id, Some(it))).collect();
@@ -168,7 +171,7 @@ impl ReadList {
         Ok(has_more.then_some(next))
     }
 
-    /// Adds the most recently active conversations, whose status every connection is sent.
+    /// Adds the most recently active conversations, whose status a new connection is sent.
     fn find_recent(
         &self,
         shard: &LocalShard,
