@@ -76,7 +76,7 @@ pub(crate) struct Server {
     settings: Arc<Settings>,
     network: SimNetwork,
     pub(crate) disk: SimDisk,
-    tables: MemoryTables,
+    pub(crate) tables: MemoryTables,
     /// The disk that stores assets.
     blobs: MemoryDisk,
     pub(crate) wall_clock: Arc<WallClock>,

@@ -14,6 +14,7 @@
 
 pub(super) mod availability;
 mod delivery;
+mod dormancy;
 mod placement;
 mod sessions;
 
@@ -52,6 +53,7 @@ pub(crate) enum Episode {
     HalvesOnOneNode,
     ShardUnreachable,
     PartialFailure,
+    OldConversation,
 }
 
 /// Why an episode has ended early.
@@ -99,7 +101,8 @@ struct Group {
 impl World {
     /// Plays the episodes of the run's settings. The devices and their history end here.
     pub(super) fn play_episodes(&mut self) {
-        for &episode in self.settings.episodes {
+        let dormancy = self.settings.inbox.map(|_| Episode::OldConversation);
+        for episode in dormancy.into_iter().chain(self.settings.episodes.iter().copied()) {
             self.devices.clear();
             self.monitor.stop_sampling_cursors();
             self.network.0.lock().delays.max = self.settings.delays.max.min(NETWORK_DELAY_MAX);
@@ -107,7 +110,8 @@ impl World {
             let incarnations = self.network.0.lock().incarnations.clone();
             let verdict = self.play(episode);
             // A damaged disk can still stop a node, which the monitor checks.
-            let has_restarted = self.network.0.lock().incarnations != incarnations;
+            let has_restarted = episode != Episode::OldConversation
+                && self.network.0.lock().incarnations != incarnations;
             let name = format!("episode {episode:?}");
             match verdict {
                 Ok(()) => self.notes.push(format!("{name} passed")),
@@ -129,6 +133,7 @@ impl World {
     fn play(&mut self, episode: Episode) -> Verdict {
         let play: fn(&mut Self, &Fixture) -> Verdict = match episode {
             Episode::PartialFailure => return self.partial_failure(),
+            Episode::OldConversation => return self.old_conversation(),
             Episode::MessageDuringConnect => Self::message_during_connect,
             Episode::GatewayCutOff => Self::gateway_cut_off,
             Episode::SourceStalls => Self::source_stalls,

@@ -111,7 +111,7 @@ impl World {
 
     /// Crashes these nodes, at once or after `after` more disk operations, and schedules their
     /// restart. Returns whether any was running.
-    fn crash_nodes(
+    pub(super) fn crash_nodes(
         &mut self,
         targets: &[usize],
         after: u64,

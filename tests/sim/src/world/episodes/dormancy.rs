@@ -1,0 +1,66 @@
+//! The episode about conversations that a long list leaves out of a new connection (decision 0096).
+
+use chat::ConversationId;
+use cluster_config::Slot;
+use proto::frames::send::To;
+use serde_json::json;
+use store::Tables as _;
+
+use super::Verdict;
+use crate::network::{MS, SECOND, Time};
+use crate::server::{CrashKind, Server};
+use crate::world::World;
+use crate::world::script::{Outcome, ensure, user_id};
+
+/// Every connection looks at this many recent conversations, whatever its list's indexes say.
+const RECENT_CONVERSATIONS: usize = 64;
+/// Longer than the idle time of any run with short idle times, and a pass of the worker.
+const UNTIL_DORMANT: Time = 4 * SECOND;
+
+impl World {
+    /// An old conversation gets a message while a device is offline, twice. The first time it becomes
+    /// dormant. The second time it is still active when the device's node restarts.
+    pub(super) fn old_conversation(&mut self) -> Verdict {
+        let are_ready = |world: &Self| world.servers.iter().all(Server::is_ready);
+        ensure("all nodes run", are_ready(self))?;
+        self.wait_for("the replicas settle", Self::replicas_are_settled)?;
+        let direct = ConversationId::direct(&user_id("customer"), &user_id("agent"));
+        let node = self.replicas_of(self.cluster_config().shard_of(Slot(direct.slot())))[0];
+        let sender = self.add_probe("customer", node)?;
+        // An only device would also be sent whatever no device has received.
+        self.add_probe("agent", node)?;
+        let receiver = self.add_probe("agent", node)?;
+        let to = To::Receiver("agent".to_owned());
+        self.connect_probe(sender, node)?;
+
+        let seq = self.store_message(sender, &to)?;
+        self.create_newer_groups(receiver, node)?;
+        self.run_for(UNTIL_DORMANT);
+        self.connect_probe(receiver, node)?;
+        let violation = "delivery: unseen: a message in a dormant conversation is missing";
+        self.expect(receiver, violation, |probe| probe.has_received(direct, seq))?;
+        let tag = self.probes[receiver].confirm_read(direct, seq);
+        self.wait_for("a confirmation is answered", |it| it.probes[receiver].is_confirmed(tag))?;
+        self.probes[receiver].disconnect();
+        self.run_for(UNTIL_DORMANT);
+
+        self.connect_probe(sender, node)?;
+        let seq = self.store_message(sender, &to)?;
+        self.run_for(20 * MS);
+        // Otherwise the node would apply the message again, and learn from that.
+        self.servers[node].tables.flush().map_err(|_| "the tables are flushed")?;
+        self.crash_nodes(&[node], 0, self.now, |_| CrashKind::Kill);
+        self.wait_for("the node restarts", are_ready)?;
+        self.connect_probe(receiver, node)?;
+        let violation = "delivery: unseen: a message from just before a restart is missing";
+        self.expect(receiver, violation, |probe| probe.has_received(direct, seq))
+    }
+
+    fn create_newer_groups(&mut self, probe: usize, node: usize) -> Outcome {
+        (0..RECENT_CONVERSATIONS).try_for_each(|number| {
+            let name = format!("newer{number}");
+            let body = json!({"groupId": name, "name": name, "members": []}).to_string();
+            self.request_until_done(probe, node, "POST", "/v1/groups", &body)
+        })
+    }
+}
