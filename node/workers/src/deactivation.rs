@@ -240,14 +240,16 @@ mod tests {
     use shard::read::conversation_lists::{
         ConversationLists, ListFilter, PageRequest, TokenOwner, unread_total,
     };
+    use shard::read::profiles::Identity;
     use shard::read::query::Recency;
-    use shard::testing::FakeCluster;
+    use shard::state::offline;
+    use shard::testing::{FakeCluster, Outage};
+    use store::Tables;
 
     use super::*;
 
-    /// Returns the rows that each kind of request reads for an account with `count` dormant
-    /// conversations, one of which has then become active.
-    async fn rows_read_by_requests(count: u64) -> [usize; 4] {
+    /// Returns a cluster in which `count` customers have each written to an agent, with those users.
+    fn support_account(count: u64) -> (Arc<FakeCluster>, UserId, Vec<Identity>) {
         let fake = FakeCluster::new();
         let agent = fake.create_user("agent", 1).user;
         let customers =
@@ -256,6 +258,10 @@ mod tests {
             fake.clock.advance(1);
             fake.send_direct(customer, "agent", "hello");
         }
+        (fake, agent, customers)
+    }
+
+    async fn deactivate_all(fake: &Arc<FakeCluster>) {
         let shards = fake.shards();
         let worker = DeactivationWorker {
             shards: shards.clone(),
@@ -264,6 +270,13 @@ mod tests {
             idle_time_per_member: Duration::ZERO,
         };
         worker.run_pass(&shards.all_local()[0]).await.expect("memory");
+    }
+
+    /// Returns the rows that each kind of request reads for an account with `count` dormant
+    /// conversations, one of which has then become active.
+    async fn rows_read_by_requests(count: u64) -> [usize; 4] {
+        let (fake, agent, customers) = support_account(count);
+        deactivate_all(&fake).await;
         fake.send_direct(&customers[0], "agent", "again");
 
         // A fake shard loads its active index once.
@@ -289,5 +302,57 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_read_the_same_rows_in_a_list_of_any_length() {
         assert_eq!(rows_read_by_requests(50).await, rows_read_by_requests(500).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn summary_that_was_lost_with_a_log_is_made_again() {
+        for is_restore in [true, false] {
+            let (fake, agent, customers) = support_account(40);
+            deactivate_all(&fake).await;
+            let tables: Arc<dyn Tables> = fake.tables.clone();
+            assert!(offline::list_repairs(&tables, []).expect("memory").is_empty());
+            // The conversation's shard has finished a round of which the user's shard knows nothing.
+            let id = ConversationId::direct(&agent, &customers[0].user);
+            fake.send_direct(&customers[0], "agent", "again");
+            let shards = fake.shards();
+            let submit = |command| shards.router().submit(id.slot(), command);
+            let take_step = |step| submit(proto::Command::SetActivity { id, step }.encode());
+            take_step(ActivityStep::BeginDeactivation).await.expect("applied");
+            let Ok(Some(Activity::Deactivating(round))) = fake.activity(id) else {
+                panic!("no round")
+            };
+            take_step(ActivityStep::FinishDeactivation(round)).await.expect("applied");
+            let unread = async || {
+                let total = unread_total(&fake.shards(), &agent, Recency::Linearizable).await;
+                total.expect("memory").messages
+            };
+            assert_eq!(unread().await, 40);
+            if is_restore {
+                offline::reconcile_lists(&tables).expect("memory");
+            }
+            for repair in offline::list_repairs(&tables, []).expect("memory") {
+                assert!(!is_restore, "a restore has left nothing to repair");
+                submit(repair).await.expect("applied");
+            }
+            assert_eq!(unread().await, 41);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_list_is_incomplete_and_removes_nothing_while_a_shard_is_unavailable() {
+        let (fake, agent, customers) = support_account(40);
+        deactivate_all(&fake).await;
+        let (owner, recency) = (TokenOwner::default(), Recency::Linearizable);
+        let request =
+            PageRequest { filter: ListFilter::default(), after: None, limit: 10, recency };
+        let lists = |shards| ConversationLists::new(shards, fake.clock.clone());
+        let first = lists(fake.shards()).page(&agent, owner, request).await.expect("memory");
+        fake.send_direct(&customers[0], "agent", "again");
+        let id = ConversationId::direct(&agent, &customers[0].user);
+        let during = lists(fake.shards_during(Outage::NoReplica, id.slot()));
+        let during = during.changes(&agent, owner, &first.token, 10).await.expect("memory");
+        assert!(!first.is_incomplete && during.is_incomplete && during.removed.is_empty());
+        let after = lists(fake.shards()).changes(&agent, owner, &during.token, 10).await;
+        assert_eq!(Vec::from_iter(after.expect("memory").entries.iter().map(|it| it.1.id)), [id]);
     }
 }
