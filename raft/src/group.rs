@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::proposal::queue::OutcomeReceiver;
+use crate::proposal::read_index::Moment;
 use crate::replica::Replica;
 use crate::storage::pending_views::ViewAvailability;
 use crate::{
@@ -110,7 +111,21 @@ impl Group {
     /// # Errors
     /// If no leader confirms the read, this replica is too far behind, or the group has stopped.
     pub async fn ensure_linearizable(&self) -> Result<(), ReadError> {
-        self.0.ensure_linearizable().await
+        self.catch_up_with(Moment::now()).await
+    }
+
+    /// Like [`Self::ensure_linearizable`], for everything that was committed before `since`. A round
+    /// that has started after that counts, whether it is running or done.
+    ///
+    /// # Errors
+    /// As [`Self::ensure_linearizable`].
+    pub async fn catch_up_with(&self, since: Moment) -> Result<(), ReadError> {
+        self.0.catch_up_with(since).await
+    }
+
+    /// Starts the round that [`Self::catch_up_with`] would wait for.
+    pub fn start_catching_up_with(&self, since: Moment) {
+        self.0.request_round(since);
     }
 
     /// Returns a consistent view of this replica's whole state (the rows that a snapshot would

@@ -14,7 +14,7 @@
 //! 4. After the commit, `apply_batch` in `storage/apply.rs` hands it to the state machine, and the
 //!    outcome returns to the proposer.
 //!
-//! A read needs no entry. `ensure_linearizable` in `proposal/read_index.rs` waits until the replica
+//! A read needs no entry. `catch_up_with` in `proposal/read_index.rs` waits until the replica
 //! has applied everything that was committed before the call.
 //!
 //! Guarantees:
@@ -48,6 +48,7 @@ mod maintenance;
 mod membership;
 mod multi_raft;
 mod network;
+mod pipeline;
 mod progress;
 mod proposal;
 mod recovery;
@@ -76,6 +77,7 @@ pub use membership::reconfiguration::{MembershipProgress, StartMode, TargetMembe
 pub use membership::removal::LogSummary;
 pub use multi_raft::Raft;
 pub use network::{Network, NodeHealth};
+pub use proposal::read_index::Moment;
 pub use recovery::quorum_loss::{LogExtent, force_single_voter, log_extents};
 pub use storage::log_reader::read_payloads_from;
 pub use storage::state_machine::{

@@ -1,6 +1,7 @@
 //! The network trait through which replicas reach other nodes. The `node` crate implements it over
 //! the peer transport.
 
+mod append_stream;
 pub(crate) mod catch_up;
 pub(crate) mod inbound;
 pub(crate) mod outbound;

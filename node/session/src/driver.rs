@@ -38,6 +38,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::Problem;
 use runtime::cost;
 use shard::read::history::{HistoryPage, SeqRanges};
+use shard::read::query::Recency;
 use shard::routing::router::{CommandOrder, RouteError};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -78,7 +79,7 @@ pub(crate) struct NodeSignals {
 
 /// The result of one of the driver's background futures.
 enum Completion {
-    Authenticated(Result<SessionSetup, Problem>),
+    Authenticated(Result<Box<SessionSetup>, Problem>),
     /// A token that was presented on the open connection has been verified.
     Reauthenticated(Result<TokenExpiry, Problem>),
     /// With the slots to which a reload was limited, if it was.
@@ -145,6 +146,8 @@ struct Driver {
     /// The last seq of each conversation when the connection opened, held until the positions are
     /// loaded.
     initial_heads: Option<setup::InitialHeads>,
+    /// How recent the first load of positions must be, until that starts.
+    first_load: Option<Recency>,
     /// When the client was welcomed.
     opened_at: Timestamp,
     /// The client asked for resume tokens.
@@ -304,6 +307,7 @@ impl Driver {
             should_yield: false,
             resume_from: None,
             initial_heads: None,
+            first_load: None,
             opened_at: Timestamp(0),
             wants_resume_tokens: false,
             next_resume_token_at: None,
@@ -504,12 +508,13 @@ impl Driver {
                 let SessionSetup {
                     client,
                     mailbox,
+                    recency,
                     resume_from,
                     initial_heads,
                     unreadable_slots,
                     wants_resume_tokens,
                     expiry,
-                } = setup;
+                } = *setup;
                 if let Some(expiry) = expiry {
                     self.session.handle_token(Ok(expiry));
                 }
@@ -521,6 +526,7 @@ impl Driver {
                 self.mailbox = Some(mailbox);
                 self.resume_from = resume_from.map(Box::new);
                 self.initial_heads = initial_heads;
+                self.first_load = Some(recency);
                 self.wants_resume_tokens = wants_resume_tokens;
                 self.opened_at = self.context.clock.now();
                 self.session.record_unreadable(&unreadable_slots, self.opened_at);
@@ -625,7 +631,8 @@ impl Driver {
                         is_background,
                         permit,
                     );
-                    self.background.push(setup.map(Completion::Authenticated).boxed());
+                    self.background
+                        .push(setup.map(|it| Completion::Authenticated(it.map(Box::new))).boxed());
                 }
                 Action::Reauthenticate { identity, token } => {
                     let verified =

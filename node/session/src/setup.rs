@@ -66,9 +66,12 @@ pub(crate) async fn authenticate(
     let mailbox = context.session_registry.register(&identity);
     mailbox.set_background(is_background);
     context.remote_events.subscribe().await;
+    // Whatever is acknowledged from here on reaches the mailbox.
+    let recency = Recency::Linearizable.pinned();
     // These may wait for other nodes, so they come first: the session check must be the last step
     // before the connection opens.
-    let heads = if skip_own { Some(read_initial_heads(&context, &identity).await?) } else { None };
+    let heads =
+        if skip_own { Some(read_initial_heads(&context, &identity, recency).await?) } else { None };
     let (initial_heads, unreadable_slots) = heads.unzip();
     let presented = resume.as_deref().filter(|presented| !presented.is_empty());
     let resume_from = usable_resume_token(&context, &identity, presented).await?;
@@ -96,6 +99,7 @@ pub(crate) async fn authenticate(
     Ok(SessionSetup {
         client,
         mailbox,
+        recency,
         resume_from,
         initial_heads,
         unreadable_slots: unreadable_slots.unwrap_or_default(),
@@ -151,11 +155,12 @@ pub(crate) type InitialHeads = BTreeMap<ConversationId, Seq>;
 async fn read_initial_heads(
     context: &SessionContext,
     identity: &Identity,
+    recency: Recency,
 ) -> Result<(InitialHeads, BTreeSet<u16>), Problem> {
-    let list = read_list(context, identity, None, BTreeSet::new()).await?;
+    let list = read_list(context, identity, recency, None, BTreeSet::new()).await?;
     let all = list.conversations.into_keys().map(|id| (id, ())).collect();
-    // Linearizable: a just acknowledged message that the read lacks would later be delivered as new.
-    let read = read_conversations(context, Recency::Linearizable, &ReadLastSeqs {}, all).await?;
+    // Not monotonic: a just acknowledged message that the read lacks would later be delivered as new.
+    let read = read_conversations(context, recency, &ReadLastSeqs {}, all).await?;
     let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
     Ok((heads, list.unavailable.into_iter().flatten().chain(read.unavailable).collect()))
 }
@@ -164,6 +169,8 @@ async fn read_initial_heads(
 pub(crate) struct SessionSetup {
     pub(crate) client: AuthenticatedClient,
     pub(crate) mailbox: Mailbox,
+    /// How recent the first [`load_positions`] must be.
+    pub(crate) recency: Recency,
     /// The client's resume token, if it is usable.
     pub(crate) resume_from: Option<ResumeToken>,
     /// Set if the device's earlier messages are not sent back to it.
@@ -212,27 +219,28 @@ pub(crate) struct LoadedPositions {
 /// lists as unconfirmed if possible, otherwise in all that the list names. The device's own messages up to
 /// `initial_heads` are skipped.
 ///
-/// The reads are linearizable where possible, so that everything acknowledged before this connection
-/// opened is included. A conversation that joins the list later is announced by a hint.
+/// The reads are at `recency` where possible, so that everything acknowledged before the client
+/// connected is included. A conversation that joins the list later is announced by a hint.
 ///
 /// # Errors
 /// On a storage error.
 pub(crate) async fn load_positions(
     context: Arc<SessionContext>,
     identity: Identity,
+    recency: Recency,
     resume_from: Option<ResumeToken>,
     initial_heads: Option<InitialHeads>,
 ) -> Result<LoadedPositions, Problem> {
     let with_channels = resume_from.as_ref().is_some_and(|token| token.has_channels);
     let (since, unacked) = resume_from.map(|it| (Arc::new(it.indexes), it.unacked)).unzip();
     let unacked = unacked.flatten().unwrap_or_default();
-    let list = wait_for_list(&context, &identity, since.clone(), unacked).await?;
+    let list = wait_for_list(&context, &identity, recency, since.clone(), unacked).await?;
     let is_fresh = list.is_fresh;
     let is_reset = since.is_some() && !list.is_tracked;
     let since = since.filter(|_| list.is_tracked);
     let user_slot = identity.user.slot();
     let read = ReadPositions { identity, since, with_channels };
-    let mut loaded = read_positions(&context, &read, list, initial_heads.as_ref()).await?;
+    let mut loaded = read_positions(&context, recency, &read, list, initial_heads.as_ref()).await?;
     loaded.fresh.extend(is_fresh.then_some(user_slot));
     if is_reset {
         loaded.mode = LoadMode::Reset;
@@ -262,21 +270,23 @@ pub(crate) async fn reload_positions(
     scope: &ReloadScope,
     initial_heads: Option<InitialHeads>,
 ) -> Result<LoadedPositions, Problem> {
-    let mut list = wait_for_list(&context, &identity, None, BTreeSet::new()).await?;
+    let recency = Recency::Linearizable.pinned();
+    let mut list = wait_for_list(&context, &identity, recency, None, BTreeSet::new()).await?;
     list.conversations.retain(|id, _| scope.includes(*id));
     let read = ReadPositions { identity, since: None, with_channels: true };
-    read_positions(&context, &read, list, initial_heads.as_ref()).await
+    read_positions(&context, recency, &read, list, initial_heads.as_ref()).await
 }
 
 /// Reads the user's conversation list, retrying while their shard is unavailable.
 async fn wait_for_list(
     context: &SessionContext,
     identity: &Identity,
+    recency: Recency,
     since: Option<Arc<AppliedIndexes>>,
     required: BTreeSet<ConversationId>,
 ) -> Result<ConversationList, Problem> {
     loop {
-        match read_list(context, identity, since.clone(), required.clone()).await {
+        match read_list(context, identity, recency, since.clone(), required.clone()).await {
             Err(problem) if !is_permanent(&problem) => sleep(RETRY_INTERVAL).await,
             result => return result,
         }
@@ -286,6 +296,7 @@ async fn wait_for_list(
 /// Runs `read` for the conversations in `list`.
 async fn read_positions(
     context: &SessionContext,
+    recency: Recency,
     read: &ReadPositions,
     list: ConversationList,
     initial_heads: Option<&InitialHeads>,
@@ -297,7 +308,7 @@ async fn read_positions(
         let skip_own_until = head.copied().unwrap_or_default();
         requests.push((id, PositionRequest { is_required, start, skip_own_until }));
     }
-    let result = read_conversations(context, Recency::Linearizable, read, requests).await?;
+    let result = read_conversations(context, recency, read, requests).await?;
     let mode = match read.since {
         None => LoadMode::Full,
         Some(_) if result.outputs.iter().all(|(_, it)| it.is_tracked) => LoadMode::Resumed,

@@ -16,6 +16,7 @@ use proto::frame::{ClientFrame, ServerFrame, decode_server_frame, encode_client_
 use proto::frames;
 use runtime::background::BackgroundRuntime;
 use runtime::wake_batcher::WakeBatcher;
+use shard::read::query::Recency;
 use shard::routing::router::{OutcomeFuture, RouteError, RouterBackend};
 use shard::testing::{FakeCluster, InjectedFault, user};
 use tokio::task::JoinHandle;
@@ -429,9 +430,14 @@ async fn run_of_own_messages_is_skipped_whatever_its_length() {
             let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
                 panic!("authentication failed")
             };
-            let loaded =
-                setup::load_positions(Arc::clone(&context), alice.clone(), None, initial_heads)
-                    .await;
+            let loaded = setup::load_positions(
+                Arc::clone(&context),
+                alice.clone(),
+                Recency::Linearizable,
+                None,
+                initial_heads,
+            )
+            .await;
             loaded.expect("memory").positions[0].1.next
         };
         assert_eq!(next(false).await, Seq(2), "a binary client is sent its own messages");
@@ -454,8 +460,14 @@ async fn own_message_sent_during_setup_is_not_skipped() {
     let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
         panic!("authentication failed")
     };
-    let loaded =
-        setup::load_positions(Arc::clone(&context), alice.clone(), None, initial_heads).await;
+    let loaded = setup::load_positions(
+        Arc::clone(&context),
+        alice.clone(),
+        Recency::Linearizable,
+        None,
+        initial_heads,
+    )
+    .await;
     let position = loaded.expect("memory").positions.remove(0).1;
     assert_eq!((position.skip_own_until, position.next, position.last), (Seq(1), Seq(2), Seq(2)));
 }
@@ -498,8 +510,14 @@ async fn lagging_node_skips_the_devices_earlier_messages() {
     let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
         panic!("authentication failed")
     };
-    let loaded =
-        setup::load_positions(Arc::clone(&context), alice.clone(), None, initial_heads).await;
+    let loaded = setup::load_positions(
+        Arc::clone(&context),
+        alice.clone(),
+        Recency::Linearizable,
+        None,
+        initial_heads,
+    )
+    .await;
     let position = loaded.expect("memory").positions.remove(0).1;
     assert_eq!((position.skip_own_until, position.last), (Seq(2), Seq(2)));
 }

@@ -128,7 +128,7 @@ impl MetaClient {
     /// # Errors
     /// A [`RouteError`] if no leader confirms the read index in time.
     pub async fn read_barrier(&self) -> Result<(), RouteError> {
-        self.route()?.read_barrier(Instant::now() + ROUTE_TIMEOUT).await
+        self.route()?.read_barrier(raft::Moment::now(), Instant::now() + ROUTE_TIMEOUT).await
     }
 
     async fn wait_for_epoch(&self, epoch: u64) -> Result<(), RouteError> {

@@ -110,7 +110,7 @@ async fn write_durably(submit: impl FnOnce(CompletionCallback)) -> Result<(), Fa
 impl Replica {
     /// See [`crate::Group::removal_position`].
     pub(crate) async fn removal_position(self: &Arc<Self>, node: NodeId) -> Option<Position> {
-        self.ensure_linearizable().await.ok()?;
+        self.catch_up_with(crate::Moment::now()).await.ok()?;
         let applied = self.state_machine.state();
         let stored = codec::decode_membership(applied.membership).ok()?;
         let is_joint = stored.membership().get_joint_config().len() > 1;

@@ -25,10 +25,12 @@ const DELAY_MAX: Duration = Duration::from_millis(400);
 /// catches up.
 const THROTTLE_DURATION_MAX: Duration = Duration::from_secs(60);
 
-/// Returns whether the leader's commit index is far beyond the end of `request`.
-pub(crate) fn is_far_behind(request: &AppendEntriesRequest) -> bool {
+/// Returns whether the leader's commit index is far beyond the end of `request`, if the group has up
+/// to `depth` entries in flight. The more it has, the smaller they are.
+pub(crate) fn is_far_behind(request: &AppendEntriesRequest, depth: u32) -> bool {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-    index(request.leader_commit) > index(last_log_id(request)) + LAG_THRESHOLD_ENTRIES
+    let threshold = LAG_THRESHOLD_ENTRIES * u64::from(depth);
+    index(request.leader_commit) > index(last_log_id(request)) + threshold
 }
 
 /// Returns the id of the request's last entry, or of the one before it if it has none.
@@ -58,18 +60,22 @@ pub(crate) struct CatchUpThrottle {
 
 impl CatchUpThrottle {
     /// Returns how long to wait before sending `request`. `is_needed` tells whether the replica is
-    /// needed for a quorum.
+    /// needed for a quorum. `depth` is that of [`is_far_behind`].
     pub(crate) fn delay_for(
         &mut self,
         request: &AppendEntriesRequest,
+        depth: u32,
         is_needed: impl FnOnce() -> bool,
         now: Instant,
     ) -> Duration {
         let is_probe = request.prev_log_id != self.last_sent;
-        let is_behind = is_far_behind(request);
-        let delay = self.next_delay(is_behind, is_behind && (is_probe || is_needed()), now);
-        self.last_sent = last_log_id(request);
-        delay
+        let is_behind = is_far_behind(request, depth);
+        self.next_delay(is_behind, is_behind && (is_probe || is_needed()), now)
+    }
+
+    /// Records that a request was sent whose last log id is `last`.
+    pub(crate) fn record_sent(&mut self, last: Option<LogId>) {
+        self.last_sent = last;
     }
 
     fn next_delay(&mut self, is_behind: bool, is_urgent: bool, now: Instant) -> Duration {
@@ -136,7 +142,8 @@ mod tests {
                 entries: vec![Entry { log_id: id(prev_index + 1), payload: EntryPayload::Blank }],
                 leader_commit: Some(id(8_000)),
             };
-            let delay = throttle.delay_for(&request, || false, Instant::now());
+            let delay = throttle.delay_for(&request, 1, || false, Instant::now());
+            throttle.record_sent(last_log_id(&request));
             throttle.record_duration(Duration::from_millis(10));
             delay.as_millis()
         });

@@ -98,7 +98,7 @@ impl Replica {
             RpcRequest::AppendEntries(append) => {
                 // A lagging replica receives entries that are already committed, so they will be
                 // applied.
-                let last = append.entries.last().filter(|_| is_far_behind(&append));
+                let last = append.entries.last().filter(|_| is_far_behind(&append, 1));
                 let last = last.map(|entry| entry.log_id.index);
                 eager::start(async move {
                     let response = replica.gate.call(replica.engine.append_entries(append)).await;

@@ -5,6 +5,7 @@
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::{
     FutureExt as _, Stream, StreamExt as _,
     future::BoxFuture,
@@ -19,12 +20,14 @@ use openraft::{
 };
 use tokio::{
     sync::{Semaphore, watch},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::codec::{self, RpcRequest, RpcResponse, SnapshotHeader};
+use crate::network::append_stream::AppendStream;
 use crate::network::catch_up::{self, CatchUpThrottle};
 use crate::network::inbound::DISK_FULL;
+use crate::pipeline::{self, Pipeline};
 use crate::storage::apply::SnapshotContent;
 use crate::storage::log_store::SharedLogState;
 use crate::type_config::{
@@ -58,8 +61,9 @@ pub(crate) struct PeerClient {
     group_network: GroupNetwork,
     to: NodeId,
     /// The peer rejected the last entries because its disk is critically full.
-    disk_full: bool,
-    throttle: CatchUpThrottle,
+    pub(super) disk_full: bool,
+    pub(super) throttle: CatchUpThrottle,
+    pub(super) pipeline: Pipeline,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -68,24 +72,84 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerClient {
         let group_network = self.clone();
         let to = NodeId(target);
-        PeerClient { group_network, to, disk_full: false, throttle: CatchUpThrottle::default() }
+        PeerClient {
+            group_network,
+            to,
+            disk_full: false,
+            throttle: CatchUpThrottle::default(),
+            pipeline: Pipeline::default(),
+        }
     }
 }
 
-type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+pub(super) type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+/// The encoded response to a request that has been sent.
+pub(super) type PendingResponse = BoxFuture<'static, Result<Bytes, NetworkError>>;
 
 impl PeerClient {
     async fn send_request(
         &mut self,
-        send_request: RpcRequest,
+        request: RpcRequest,
         kind: RPCTypes,
         option: &RPCOption,
     ) -> RpcResult<RpcResponse> {
-        let rpc_timeout = option.soft_ttl();
-        let request = codec::encode_request(self.group_network.group, send_request);
-        let send_request = self.group_network.network.call(self.to, request, rpc_timeout);
-        let response = tokio::time::timeout(rpc_timeout, send_request).await;
-        let response = response.unwrap_or(Err(NetworkError::Timeout));
+        let response = self.start_call(request, option.soft_ttl()).await;
+        self.decode_response(response, kind, option.soft_ttl())
+    }
+
+    /// Sends `request` before it returns.
+    pub(super) fn start_call(&self, request: RpcRequest, rpc_timeout: Duration) -> PendingResponse {
+        let request = codec::encode_request(self.group_network.group, request);
+        let call = self.group_network.network.call(self.to, request, rpc_timeout);
+        timeout(rpc_timeout, call).map(|it| it.unwrap_or(Err(NetworkError::Timeout))).boxed()
+    }
+
+    pub(super) fn send_one_way(&self, request: RpcRequest) {
+        let GroupNetwork { group, network, .. } = &self.group_network;
+        network.send(self.to, codec::encode_request(*group, request));
+    }
+
+    /// Waits as long as a full disk or the throttle holds `request` back.
+    pub(super) async fn wait_before_append(
+        &mut self,
+        request: &AppendEntriesRequest,
+    ) -> RpcResult<()> {
+        if self.disk_full && !request.entries.is_empty() && self.health().critical_disk {
+            // The peer would reject the entries again, a megabyte at a time. Wait only briefly,
+            // because entries that are being replicated cannot be purged.
+            sleep(BACKOFF_MAX).await;
+            if self.health().critical_disk {
+                return Err(unreachable(&DISK_FULL).into());
+            }
+        }
+        let depth = self.depth();
+        let alive =
+            |node| node == self.group_network.node || self.group_network.network.is_alive(node);
+        let is_needed =
+            || catch_up::is_needed_for_quorum(self.to, &self.group_network.status.borrow(), alive);
+        let delay = self.throttle.delay_for(request, depth, is_needed, Instant::now());
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether [`Self::wait_before_append`] might hold `request` back.
+    pub(super) fn must_wait_before_append(&self, request: &AppendEntriesRequest) -> bool {
+        self.disk_full || catch_up::is_far_behind(request, self.depth())
+    }
+
+    /// Returns how many requests may be in flight.
+    fn depth(&self) -> u32 {
+        self.pipeline.long_round_trip().map_or(1, |_| pipeline::DEPTH)
+    }
+
+    pub(super) fn decode_response(
+        &mut self,
+        response: Result<Bytes, NetworkError>,
+        kind: RPCTypes,
+        rpc_timeout: Duration,
+    ) -> RpcResult<RpcResponse> {
         let response =
             response.map_err(|error| self.map_network_error(error, kind, rpc_timeout))?;
         match codec::decode_response(response) {
@@ -131,7 +195,7 @@ impl PeerClient {
     }
 
     /// Returns the error for a response of the wrong type.
-    fn unexpected_response<T>(&self, response: &RpcResponse) -> RpcResult<T> {
+    pub(super) fn unexpected_response<T>(&self, response: &RpcResponse) -> RpcResult<T> {
         Err(unreachable(&format!("unexpected response from node {}: {response:?}", self.to)).into())
     }
 }
@@ -148,41 +212,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest,
         option: RPCOption,
     ) -> RpcResult<AppendResult> {
-        let is_empty = rpc.entries.is_empty();
-        if self.disk_full && !is_empty && self.health().critical_disk {
-            // The peer would reject the entries again, a megabyte at a time. Wait only briefly,
-            // because entries that are being replicated cannot be purged.
-            sleep(BACKOFF_MAX).await;
-            if self.health().critical_disk {
-                return Err(unreachable(&DISK_FULL).into());
-            }
-        }
-        let alive =
-            |node| node == self.group_network.node || self.group_network.network.is_alive(node);
-        let is_needed =
-            || catch_up::is_needed_for_quorum(self.to, &self.group_network.status.borrow(), alive);
-        let delay = self.throttle.delay_for(&rpc, is_needed, Instant::now());
-        if !delay.is_zero() {
-            sleep(delay).await;
-        }
-        let started = Instant::now();
-        match self
-            .send_request(RpcRequest::AppendEntries(rpc), RPCTypes::AppendEntries, &option)
-            .await?
-        {
-            RpcResponse::AppendEntries(response) => {
-                // A heartbeat is accepted even with a full disk, so it does not clear the flag.
-                self.disk_full &= is_empty;
-                self.throttle.record_duration(started.elapsed());
-                Ok(response)
-            }
-            response => self.unexpected_response(&response),
-        }
+        let mut responses = AppendStream::new(self, stream::iter([rpc]), option.soft_ttl());
+        responses.next().await.expect("a stream's first request is answered")
     }
 
-    /// Sends one request at a time, like openraft's default, except that a new commit index without
-    /// entries gets no response. That saves a quarter of a round's Raft messages, and the next
-    /// entry does not wait behind it. If it is lost, the next entry or heartbeat repeats it.
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
@@ -191,23 +224,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
-        let responses = stream::unfold(Some((self, requests, true)), move |state| {
-            let option = option.clone();
-            async move {
-                let (client, mut requests, is_first) = state?;
-                let mut request = requests.next().await?;
-                // A stream's first request may be a heartbeat or a probe, which needs its response.
-                while !is_first && request.entries.is_empty() {
-                    let GroupNetwork { group, network, .. } = &client.group_network;
-                    let commit = codec::encode_request(*group, RpcRequest::AppendEntries(request));
-                    network.send(client.to, commit);
-                    request = requests.next().await?;
-                }
-                let last = catch_up::last_log_id(&request);
-                let response = client.append_entries(request, option).await;
-                let is_stored = matches!(&response, Ok(Ok(matched)) if *matched == last);
-                Some((response, is_stored.then_some((client, requests, false))))
-            }
+        let appends = AppendStream::new(self, requests, option.soft_ttl());
+        let responses = stream::unfold(appends, |mut appends| async move {
+            appends.next().await.map(|response| (response, appends))
         });
         std::future::ready(Ok(responses.boxed())).boxed()
     }

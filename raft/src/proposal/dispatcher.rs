@@ -4,7 +4,7 @@
 //! A consensus round costs about the same whatever it carries. The dispatcher therefore lets the
 //! thread finish the work that is ready, which may submit more commands, and then proposes for all
 //! groups back to back, so that their entries share network frames and fsyncs. On an idle thread that
-//! takes one turn of the runtime. No timer is involved.
+//! takes one turn of the runtime. A timer is involved only for an entry that overlaps another.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,12 +25,17 @@ impl Dispatcher {
     /// because a queue is only scheduled when it becomes ready.
     pub(crate) fn start(runtime: &Handle) -> Self {
         let (sender, mut receiver) = mpsc::unbounded_channel::<Arc<ProposalQueue>>();
+        let reminders = sender.downgrade();
         runtime.spawn(async move {
             while let Some(first) = receiver.recv().await {
                 yield_until_idle().await;
                 let others = std::iter::from_fn(|| receiver.try_recv().ok());
                 let ready: Vec<_> = std::iter::once(first).chain(others).collect();
-                ready.iter().for_each(ProposalQueue::dispatch);
+                for queue in ready {
+                    if let Some(due) = queue.dispatch() {
+                        tokio::spawn(remind(due, queue, reminders.clone()));
+                    }
+                }
             }
         });
         Self(sender)
@@ -41,6 +46,19 @@ impl Dispatcher {
         let sender = self.0.clone();
         // Sending fails only if the runtime has shut down.
         Box::new(move |queue| drop(sender.send(queue)))
+    }
+}
+
+/// Schedules `queue` again at `due`.
+async fn remind(
+    due: Instant,
+    queue: Arc<ProposalQueue>,
+    dispatcher: mpsc::WeakUnboundedSender<Arc<ProposalQueue>>,
+) {
+    tokio::time::sleep_until(due).await;
+    if let Some(dispatcher) = dispatcher.upgrade() {
+        // Sending fails only if the runtime has shut down.
+        let _ = dispatcher.send(queue);
     }
 }
 

@@ -1,8 +1,12 @@
 //! The proposal queue of one group, which batches commands into log entries.
 //!
 //! The queue is bounded in commands and bytes, and commands are proposed in the order of `submit`.
-//! At most one entry is in flight; the commands that queue up meanwhile form the next entry. The
-//! [dispatcher](super::dispatcher) of the group's thread decides when a ready entry is proposed.
+//! The commands that queue up while an entry is in flight form the next entry, which is ready once that
+//! completes or the [`Pipeline`] lets it overlap. The [dispatcher](super::dispatcher) of the group's
+//! thread decides when a ready entry is proposed.
+//!
+//! Entries in flight are appended in order and in one term, so none commits without those that were
+//! appended before it.
 //!
 //! Invariant: `NotLeader`, `Overloaded`, `LowDiskSpace`, `Unavailable` and `Stopped` are only
 //! returned for commands that were never appended. A command without an outcome that may still
@@ -21,6 +25,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     Clock, Config, FatalError, NodeId, ProposeError, UsesReserveFn,
     fatal_latch::FatalLatch,
+    pipeline::{self, Pipeline},
     stats,
     type_config::{Completion, EntryData, WriteResult},
 };
@@ -35,7 +40,7 @@ use result::EntryResult;
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum in-flight entries from earlier terms whose outcome may still arrive. Each expires after
 /// `commit_timeout`, so exceeding this takes many leader changes within that time.
-const ORPHANS_MAX: usize = 16;
+const ORPHANS_MAX: usize = 16 * pipeline::DEPTH as usize;
 
 pub(crate) type OutcomeSender = oneshot::Sender<Result<Bytes, ProposeError>>;
 pub(crate) type OutcomeReceiver = oneshot::Receiver<Result<Bytes, ProposeError>>;
@@ -92,12 +97,16 @@ struct QueueState {
     /// Whether the failure detector sees a live quorum.
     has_quorum: bool,
     disk_space: DiskSpace,
-    /// The entry in flight, or this leader's blank entry, has exceeded the commit timeout.
+    /// An entry in flight, or this leader's blank entry, has exceeded the commit timeout.
     stalled: bool,
     queued: VecDeque<QueuedCommand>,
     /// The number of commands and bytes that are queued or in flight.
     usage: (usize, usize),
-    in_flight: Option<InFlightEntry>,
+    /// Oldest first.
+    in_flight: VecDeque<InFlightEntry>,
+    pipeline: Pipeline,
+    /// The time that [`ProposalQueue::dispatch`] last asked to be called again at.
+    reminder: Option<Instant>,
     /// Entries that were in flight when this replica's leadership ended.
     orphans: Vec<InFlightEntry>,
     last_entry_id: u64,
@@ -113,6 +122,8 @@ struct QueuedCommand {
 struct InFlightEntry {
     entry_id: u64,
     proposed_at: Instant,
+    /// The bytes in flight just after it was proposed.
+    total_bytes: usize,
     waiters: Arc<EntryWaiters>,
 }
 
@@ -158,7 +169,9 @@ impl ProposalQueue {
             stalled: false,
             queued: VecDeque::new(),
             usage: (0, 0),
-            in_flight: None,
+            in_flight: VecDeque::new(),
+            pipeline: Pipeline::default(),
+            reminder: None,
             orphans: Vec::new(),
             last_entry_id: 0,
         });
@@ -188,7 +201,8 @@ impl ProposalQueue {
         state.queued.push_back(QueuedCommand { command, reply, queued_at: Instant::now() });
         // For later commands a dispatch is already due: scheduled by the first one, by a completed
         // entry or by the applied blank entry.
-        let should_dispatch = state.queued.len() == 1 && state.in_flight.is_none();
+        let should_dispatch = state.queued.len() == 1
+            && (state.in_flight.is_empty() || state.next_overlap().is_some());
         drop(state);
         if should_dispatch {
             let (_, schedule) = self.hooks();
@@ -197,10 +211,18 @@ impl ProposalQueue {
         Ok(outcome)
     }
 
-    /// Proposes the next entry if one is ready.
-    pub(crate) fn dispatch(self: &Arc<Self>) {
-        let outgoing = self.take_next_entry(&mut self.state.lock());
+    /// Proposes the next entry if one is ready. Returns when to call this again, if an entry becomes ready
+    /// just by the passing of time.
+    pub(crate) fn dispatch(self: &Arc<Self>) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let outgoing = self.take_next_entry(&mut state);
+        let is_reminded =
+            |due: &Instant| state.reminder.is_some_and(|at| Instant::now() < at && at <= *due);
+        let due = state.next_overlap().filter(|due| !is_reminded(due));
+        state.reminder = due.or(state.reminder);
+        drop(state);
         self.propose_entry(outgoing);
+        due
     }
 
     fn admit(&self, state: &QueueState, command: &[u8]) -> Result<(), ProposeError> {
@@ -237,16 +259,21 @@ impl ProposalQueue {
         let ReplicaRole::Leader { term } = state.role else {
             return None;
         };
-        if !state.is_established_leader() || state.in_flight.is_some() || state.queued.is_empty() {
+        let is_ready = match state.in_flight.is_empty() {
+            true => state.is_established_leader() && !state.queued.is_empty(),
+            false => state.next_overlap().is_some_and(|due| due <= Instant::now()),
+        };
+        if !is_ready {
             return None;
         }
+        let before = state.bytes_in_flight();
+        let bytes_max = self.limits.entry_bytes_max.min(state.pipeline.room(before));
         let mut commands = Vec::new();
         let mut replies = Vec::new();
         let mut bytes = 0;
         while let Some(queued) = state.queued.front() {
             let size = queued.command.len();
-            let full = commands.len() >= self.limits.entry_commands_max
-                || bytes + size > self.limits.entry_bytes_max;
+            let full = commands.len() >= self.limits.entry_commands_max || bytes + size > bytes_max;
             if !commands.is_empty() && full {
                 break;
             }
@@ -258,8 +285,12 @@ impl ProposalQueue {
         state.last_entry_id += 1;
         let entry_id = state.last_entry_id;
         let waiters = Arc::new(EntryWaiters { replies: Mutex::new(replies), bytes });
-        state.in_flight =
-            Some(InFlightEntry { entry_id, proposed_at: Instant::now(), waiters: waiters.clone() });
+        state.in_flight.push_back(InFlightEntry {
+            entry_id,
+            proposed_at: Instant::now(),
+            total_bytes: before + bytes,
+            waiters: waiters.clone(),
+        });
         Some(OutgoingEntry { term, entry_id, commands, waiters })
     }
 
@@ -295,8 +326,12 @@ impl ProposalQueue {
         }
         let mut state = self.state.lock();
         state.release(&replies, waiters.bytes);
-        if let Some(flight) = state.in_flight.take_if(|flight| flight.entry_id == entry_id) {
+        let position = state.in_flight.iter().position(|flight| flight.entry_id == entry_id);
+        if let Some(flight) = position.and_then(|position| state.in_flight.remove(position)) {
             state.stalled = false;
+            if matches!(entry_result, EntryResult::Applied(_)) {
+                state.pipeline.record(flight.proposed_at, flight.total_bytes);
+            }
             stats::COMMIT_SECONDS.record(flight.proposed_at.elapsed().as_secs_f64());
         }
         state.orphans.retain(|flight| flight.entry_id != entry_id);
@@ -321,7 +356,7 @@ impl ProposalQueue {
     pub(crate) fn on_term_established(self: &Arc<Self>, term: u64) {
         let mut state = self.state.lock();
         state.established_term = Some(term);
-        state.stalled &= state.in_flight.is_some();
+        state.stalled &= !state.in_flight.is_empty();
         let outgoing = self.take_next_entry(&mut state);
         drop(state);
         self.propose_entry(outgoing);
@@ -340,9 +375,10 @@ impl ProposalQueue {
         state.role = role;
         state.role_since = Instant::now();
         state.stalled = false;
-        if !still_follower && let Some(flight) = state.in_flight.take() {
-            // Its outcome may still arrive, but it must not block proposals in a new term.
-            state.orphans.push(flight);
+        if !still_follower {
+            // Their outcomes may still arrive, but they must not block proposals in a new term.
+            let in_flight = std::mem::take(&mut state.in_flight);
+            state.orphans.extend(in_flight);
         }
         let excess = state.orphans.len().saturating_sub(ORPHANS_MAX);
         let evicted: Vec<_> = state.orphans.drain(..excess).collect();
@@ -369,13 +405,10 @@ impl ProposalQueue {
         if std::mem::replace(&mut state.has_quorum, has_quorum) == has_quorum || has_quorum {
             return;
         }
-        // The entry stays in flight, so that no later entry can overtake it.
-        let flight = state.in_flight.take();
-        let abandoned = flight.as_ref().map(|flight| state.abandon(flight));
-        state.in_flight = flight;
+        let abandoned = state.abandon_in_flight();
         let rejected = state.reject_queued(ProposeError::Unavailable);
         drop(state);
-        send_errors(abandoned);
+        abandoned.into_iter().for_each(|rejected| send_errors(Some(rejected)));
         send_errors(rejected);
     }
 
@@ -403,14 +436,10 @@ impl ProposalQueue {
             keep
         });
         state.orphans = orphans;
-        if let Some(flight) = state.in_flight.take() {
-            if is_overdue(&flight) {
-                abandoned.push(state.abandon(&flight));
-            }
-            // The entry stays in flight, so that no later entry can overtake it.
-            state.in_flight = Some(flight);
+        let entry_overdue = state.in_flight.front().is_some_and(is_overdue);
+        if entry_overdue {
+            abandoned.extend(state.abandon_in_flight());
         }
-        let entry_overdue = state.in_flight.as_ref().is_some_and(is_overdue);
         let awaits_blank_entry =
             matches!(state.role, ReplicaRole::Leader { .. }) && !state.is_established_leader();
         let blank_entry_overdue =
@@ -433,10 +462,22 @@ impl QueueState {
         matches!(self.role, ReplicaRole::Leader { term } if self.established_term == Some(term))
     }
 
-    /// Returns how long the oldest queued command had waited when the entry in flight was proposed
+    fn bytes_in_flight(&self) -> usize {
+        self.in_flight.iter().map(|flight| flight.waiters.bytes).sum()
+    }
+
+    /// Returns when the next entry may join those in flight, unless it must wait for one of them.
+    fn next_overlap(&self) -> Option<Instant> {
+        let start =
+            self.pipeline.next_start(self.in_flight.len(), self.in_flight.back()?.proposed_at)?;
+        let fits = self.queued.front()?.command.len() <= self.pipeline.room(self.bytes_in_flight());
+        (fits && self.is_established_leader()).then_some(start)
+    }
+
+    /// Returns how long the oldest queued command had waited when the latest entry was proposed
     /// without it. This is zero while every entry empties the queue, however slowly it commits.
     fn oldest_wait_at_last_proposal(&self) -> Duration {
-        let (Some(flight), Some(oldest)) = (&self.in_flight, self.queued.front()) else {
+        let (Some(flight), Some(oldest)) = (self.in_flight.back(), self.queued.front()) else {
             return Duration::ZERO;
         };
         flight.proposed_at.saturating_duration_since(oldest.queued_at)
@@ -460,6 +501,14 @@ impl QueueState {
         let replies: Vec<_> = queued.into_iter().map(|queued| queued.reply).collect();
         self.release(&replies, bytes);
         Some((replies, error))
+    }
+
+    /// Stops waiting for the entries in flight. They stay there, and so hold back later ones.
+    fn abandon_in_flight(&mut self) -> Vec<DeferredReplies> {
+        let in_flight = std::mem::take(&mut self.in_flight);
+        let abandoned = in_flight.iter().map(|flight| self.abandon(flight)).collect();
+        self.in_flight = in_flight;
+        abandoned
     }
 
     /// Stops waiting for a proposed entry. Its submitters get `Unknown`.

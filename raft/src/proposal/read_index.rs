@@ -1,25 +1,29 @@
 //! Linearizable reads with the ReadIndex protocol.
 //!
-//! The leader confirms its leadership with a quorum and returns an index that covers everything
-//! committed so far. The reader then waits until its own state machine has applied that index.
-//! Leases are never used. Reads are batched: those that arrive during a round, or during the pause
-//! after it, share the next round.
+//! The leader takes an index that covers everything committed so far, and then confirms its leadership
+//! with a quorum. The reader waits until its own state machine has applied that index. No clock is
+//! trusted. Reads are batched: a round serves all that began before it, and the [`Pipeline`] decides
+//! whether the next may start while it runs.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{sync::Arc, time::Duration};
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use openraft::LinearizerOption;
 use parking_lot::Mutex;
 use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep, timeout},
+    sync::{Notify, oneshot},
+    time::{Instant, sleep_until, timeout},
 };
 
 use crate::{
     Certainty, NodeId, Position, ReadError,
     codec::{self, RpcRequest, RpcResponse},
+    pipeline::Pipeline,
     replica::Replica,
     stats,
-    type_config::position,
+    type_config::{AppendEntriesRequest, Vote, position},
 };
 
 /// Timeout for obtaining a read index. Allows for a few heartbeats on a slow network.
@@ -28,64 +32,130 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Overall timeout of a read, which covers the running round and its own.
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
-/// The maximum pause between rounds. If readers are waiting, the next round is delayed by as long
-/// as the last one took, so that constant reads do not keep a quorum's network threads busy. When
-/// no round is running, a read starts one immediately.
+/// The maximum pause between rounds that do not overlap. If readers are waiting, the next round is
+/// delayed by as long as the last one took, so that constant reads do not keep a quorum's network
+/// threads busy. When no round is running, a read starts one immediately.
 const ROUND_PAUSE_MAX: Duration = Duration::from_millis(20);
-/// Maximum readers waiting for one round. More would only pile up behind a dead leader.
+/// Maximum waiting readers. More would only pile up behind a dead leader.
 const READERS_MAX: usize = 65_536;
 
-/// The readers that wait for the next ReadIndex round.
+/// A point in the life of this process. A read that includes every write acknowledged before it is
+/// linearizable for a request that had arrived by then.
+///
+/// Moments are ordered by a counter, so two of them never tie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Moment {
+    number: u64,
+    at: Instant,
+}
+
+impl Moment {
+    /// Returns a moment after all earlier ones.
+    pub fn now() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self { at: Instant::now(), number: NEXT.fetch_add(1, Ordering::SeqCst) }
+    }
+
+    /// Returns when it was.
+    pub fn instant(self) -> Instant {
+        self.at
+    }
+}
+
+/// The ReadIndex rounds of one replica, and the readers that wait for them.
 #[derive(Default)]
-pub(crate) struct ReadRounds(Mutex<RoundState>);
+pub(crate) struct ReadRounds {
+    state: Mutex<RoundState>,
+    /// Tells the task that runs the rounds that another is wanted.
+    wanted: Notify,
+}
 
 #[derive(Default)]
 struct RoundState {
-    running: bool,
+    has_task: bool,
     closed: bool,
-    waiting: Vec<oneshot::Sender<Result<(), ReadError>>>,
+    /// Whether a read needs a round that has not started.
+    is_wanted: bool,
+    /// The start of the latest round that is running or has succeeded.
+    started: Option<Moment>,
+    /// The start of the latest round that has succeeded.
+    confirmed: Option<Moment>,
+    waiting: Vec<(Moment, oneshot::Sender<Result<(), ReadError>>)>,
+    pipeline: Pipeline,
 }
 
 impl ReadRounds {
     /// Fails all waiting and future readers with `Stopped`.
     pub(crate) fn close(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.closed = true;
         // A reader treats a dropped sender as `Stopped`.
         state.waiting.clear();
     }
+
+    /// Answers the readers that began before `round`.
+    fn finish(&self, round: Moment, result: &Result<(), ReadError>) {
+        let mut state = self.state.lock();
+        if result.is_ok() {
+            state.confirmed = state.confirmed.max(Some(round));
+        } else if state.started == Some(round) {
+            state.started = state.confirmed;
+        }
+        let readers: Vec<_> = state.waiting.extract_if(.., |(since, _)| *since < round).collect();
+        drop(state);
+        stats::READ_ROUND_READERS.record(readers.len() as f64);
+        for (_, reader) in readers {
+            // The reader may have stopped waiting.
+            let _ = reader.send(result.clone());
+        }
+    }
 }
 
 impl Replica {
-    /// Joins the next round and waits for its result. A running round does not count, because it
-    /// may have started before this read.
-    pub(crate) async fn ensure_linearizable(self: &Arc<Self>) -> Result<(), ReadError> {
+    /// Waits for a round that starts after `since`, unless one has succeeded.
+    pub(crate) async fn catch_up_with(self: &Arc<Self>, since: Moment) -> Result<(), ReadError> {
         if planted::bug(planted::Bug::ReadIndexSkipped) {
             return Ok(());
         }
         let (reply, confirmed) = oneshot::channel();
-        let should_start = {
-            let mut state = self.read_rounds.0.lock();
+        {
+            let mut state = self.read_rounds.state.lock();
             if state.closed {
                 return Err(ReadError::Stopped);
+            }
+            if state.confirmed > Some(since) {
+                return Ok(());
             }
             if state.waiting.len() >= READERS_MAX {
                 return Err(ReadError::Unavailable);
             }
-            state.waiting.push(reply);
-            !std::mem::replace(&mut state.running, true)
-        };
-        if should_start {
-            self.runtime.spawn(run_rounds(self.clone()));
+            state.waiting.push((since, reply));
         }
+        self.request_round(since);
         match timeout(READ_TIMEOUT, confirmed).await {
             Ok(confirmed) => confirmed.unwrap_or(Err(ReadError::Stopped)),
             Err(_) => Err(ReadError::Unavailable),
         }
     }
 
-    /// Confirms leadership with a quorum and returns the log id that covers everything committed so
-    /// far. Leader only.
+    /// Makes a round start after `since`, unless one has.
+    pub(crate) fn request_round(self: &Arc<Self>, since: Moment) {
+        let mut state = self.read_rounds.state.lock();
+        if state.closed || state.started > Some(since) {
+            return;
+        }
+        let was_wanted = std::mem::replace(&mut state.is_wanted, true);
+        let had_task = std::mem::replace(&mut state.has_task, true);
+        drop(state);
+        if !had_task {
+            self.runtime.spawn(run_rounds(self.clone()));
+        } else if !was_wanted {
+            self.read_rounds.wanted.notify_one();
+        }
+    }
+
+    /// Returns the log id that covers everything committed so far, once a quorum has confirmed this
+    /// replica's leadership. Leader only.
     pub(crate) async fn read_index(&self) -> Result<Position, ReadError> {
         if !self.has_live_quorum() {
             return Err(ReadError::Unavailable);
@@ -95,14 +165,46 @@ impl Replica {
         {
             return Ok(at);
         }
-        let option =
-            LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(ROUND_TIMEOUT);
-        let confirmed = self.gate.call(self.engine.get_read_linearizer(option)).await;
-        match confirmed {
-            Ok(linearizer) => Ok(position(linearizer.read_log_id().log_id())),
-            Err(error) if error.fatal().is_some() => Err(ReadError::Stopped),
-            Err(_) => Err(ReadError::Unavailable),
+        // openraft could confirm too, but has only one heartbeat in flight. So it may answer from its
+        // lease, which is not relied on.
+        let option = LinearizerOption::new(None, true).with_wait_timeout(ROUND_TIMEOUT);
+        let at = match self.gate.call(self.engine.get_read_linearizer(option)).await {
+            Ok(linearizer) => position(linearizer.read_log_id().log_id()),
+            Err(error) if error.fatal().is_some() => return Err(ReadError::Stopped),
+            Err(_) => return Err(ReadError::Unavailable),
+        };
+        // The entry is of this leader's term: at least its blank one.
+        let confirmed = self.confirm_leadership(Vote::new_committed(at.term, at.node));
+        match timeout(ROUND_TIMEOUT, confirmed).await {
+            Ok(true) => Ok(at),
+            Ok(false) | Err(_) => Err(ReadError::Unavailable),
         }
+    }
+
+    /// Sends the voters a heartbeat, and returns whether a quorum still accepts `vote`.
+    async fn confirm_leadership(&self, vote: Vote) -> bool {
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let request = codec::encode_request(self.id, RpcRequest::AppendEntries(heartbeat));
+        let ask = |voter: NodeId| {
+            let response = self.network.call(voter, request.clone(), ROUND_TIMEOUT);
+            async move {
+                let response = codec::decode_response(response.await.ok()?);
+                matches!(response, Ok(RpcResponse::AppendEntries(Ok(_)))).then_some(voter)
+            }
+        };
+        let others = self.engine_view().voters.into_iter().filter(|voter| *voter != self.node);
+        let mut answers: FuturesUnordered<_> = others.map(ask).collect();
+        let mut accepting = BTreeSet::from([self.node]);
+        while !self.quorum_satisfies(|voter| accepting.contains(&voter)) {
+            let Some(answer) = answers.next().await else { return false };
+            accepting.extend(answer);
+        }
+        true
     }
 
     async fn run_round(&self) -> Result<(), ReadError> {
@@ -112,11 +214,13 @@ impl Replica {
             let status = self.status.borrow();
             (status.leader, status.is_leader)
         };
+        let started_at = Instant::now();
         let at = match leader {
             _ if is_leader => self.read_index().await?,
             Some(leader) => self.request_read_index(leader).await?,
             None => return Err(ReadError::Unavailable),
         };
+        self.read_rounds.state.lock().pipeline.record(started_at, 0);
         let applied = timeout(APPLY_TIMEOUT, self.state_machine.wait_applied(at.index)).await;
         applied.map_err(|_| ReadError::Unavailable)
     }
@@ -132,26 +236,47 @@ impl Replica {
     }
 }
 
+/// Starts the rounds that are wanted, until none is wanted or running.
 async fn run_rounds(replica: Arc<Replica>) {
+    let rounds = &replica.read_rounds;
+    let run = |round: Moment| {
+        let result = replica.run_round();
+        async move { (round, result.await) }
+    };
+    let mut running = FuturesUnordered::new();
+    let mut newest = Instant::now();
+    let mut pause_until = newest;
     loop {
-        let readers = {
-            let mut state = replica.read_rounds.0.lock();
-            if state.waiting.is_empty() {
-                state.running = false;
+        let start_at = {
+            let mut state = rounds.state.lock();
+            if !state.is_wanted && running.is_empty() {
+                state.has_task = false;
                 return;
             }
-            std::mem::take(&mut state.waiting)
+            let start_at = match state.pipeline.next_start(running.len(), newest) {
+                None if running.is_empty() => Some(pause_until),
+                Some(_) if running.is_empty() => Some(newest),
+                overlapping => overlapping,
+            };
+            let start_at = start_at.filter(|_| state.is_wanted);
+            if start_at.is_some_and(|at| at <= Instant::now()) {
+                let round = Moment::now();
+                state.is_wanted = false;
+                state.started = Some(round);
+                newest = round.at;
+                running.push(run(round));
+                continue;
+            }
+            start_at
         };
-        stats::READ_ROUND_READERS.record(readers.len() as f64);
-        let started = Instant::now();
-        let result = replica.run_round().await;
-        for reader in readers {
-            // The reader may have stopped waiting.
-            let _ = reader.send(result.clone());
-        }
-        let has_waiters = !replica.read_rounds.0.lock().waiting.is_empty();
-        if has_waiters {
-            sleep(started.elapsed().min(ROUND_PAUSE_MAX)).await;
+        tokio::select! {
+            biased;
+            Some((round, result)) = running.next() => {
+                rounds.finish(round, &result);
+                pause_until = Instant::now() + round.at.elapsed().min(ROUND_PAUSE_MAX);
+            }
+            () = rounds.wanted.notified() => {}
+            () = sleep_until(start_at.unwrap_or(newest)), if start_at.is_some() => {}
         }
     }
 }

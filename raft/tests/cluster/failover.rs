@@ -143,9 +143,13 @@ async fn isolated_leader_acknowledges_nothing_and_majority_continues() {
     let orphan = group.submit("orphan".into()).expect("it still considers itself the leader");
     eventually("the first command is appended", || async { group.status().last_index > before })
         .await;
-    let waiting = group.submit("waiting".into()).expect("it is queued behind the first");
+    let waiting = group.submit("waiting".into()).expect("the first has not timed out");
     assert_eq!(orphan.await, Err(ProposeError::Unknown), "it was appended and not committed");
-    assert_eq!(waiting.await, Err(ProposeError::Unavailable), "it was never appended");
+    // It waits for the first, unless the only commit so far was slow enough for entries to overlap.
+    let outcome = waiting.await;
+    let was_appended = group.status().last_index > before.map(|index| index + 1);
+    let expected = if was_appended { ProposeError::Unknown } else { ProposeError::Unavailable };
+    assert_eq!(outcome, Err(expected));
     assert_eq!(group.submit("late".into()).err(), Some(ProposeError::Unavailable));
 
     for other in others(old) {

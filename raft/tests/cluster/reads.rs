@@ -5,6 +5,7 @@ use std::{pin::pin, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::join};
 use raft::{GroupId, ReadError, ThreadingMode};
+use tokio::time::Instant;
 
 use crate::harness::{Cluster, eventually, nodes::ALL_NODES};
 
@@ -72,8 +73,13 @@ async fn pause_between_rounds_lets_more_readers_join() {
     let cluster = Cluster::start(1, |_| ()).await;
     cluster.write(GROUP, "before").await;
     let leader = cluster.leader(GROUP).await;
-    cluster.network.set_delay(Duration::from_millis(20));
     let group = cluster.group(leader, GROUP);
+    eventually("a round is fast, so that later ones do not overlap", || async {
+        let started_at = Instant::now();
+        group.ensure_linearizable().await.is_ok() && started_at.elapsed().as_millis() < 5
+    })
+    .await;
+    cluster.network.set_delay(Duration::from_millis(20));
     let before = cluster.network.calls();
     group.ensure_linearizable().await.expect("confirmed");
     let calls_per_round = cluster.network.calls() - before;

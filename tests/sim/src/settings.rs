@@ -152,6 +152,8 @@ impl Settings {
             FaultMode::Unrestricted,
         ]);
         let delay_max_ms = *rng.pick(&[2, 5, 20, 60]);
+        // On the slowest network no round is fast, so entries and reads overlap.
+        let delay_min = if delay_max_ms == 60 { 8 * MS } else { MS / 4 };
         let election_ms = *rng.pick(&[1000, 4000]);
         let users = rng.index(4) + 2;
         let mut settings = Self {
@@ -161,7 +163,7 @@ impl Settings {
             shards: u32::try_from(rng.between(1, 4)).expect("at most 4 shards"),
             fault_mode,
             tick: *rng.pick(&[1, 1, 2]) * MS,
-            delays: LatencyRange { min: MS / 4, max: delay_max_ms * MS },
+            delays: LatencyRange { min: delay_min, max: delay_max_ms * MS },
             fsync_latency: (MS / 5, *rng.pick(&[1, 4, 15]) * MS),
             segment_bytes: *rng.pick(&[64 << 10, 64 << 10, 256 << 10]),
             segments_max: *rng.pick(&[2, 4, 16]),

@@ -12,6 +12,7 @@ use delivery::resume::{AppliedIndexes, ResumeToken};
 use runtime::cost::paced_timeout;
 use runtime::stats;
 use shard::read::history::HistoryQuery;
+use shard::read::query::Recency;
 use shard::trace::Stage;
 use tokio::time::Instant;
 
@@ -63,6 +64,7 @@ impl Driver {
         self.loads_in_flight += 1;
         // Clone `initial_heads`: a second load may overtake the first.
         let initial_heads = self.initial_heads.clone();
+        let recency = self.first_load.take().unwrap_or_else(|| Recency::Linearizable.pinned());
         let mut resume_from = self.resume_from.take().map(|token| *token);
         let needs_heads =
             |token: &mut ResumeToken| token.has_heads && !self.session.prefers_heads();
@@ -93,7 +95,8 @@ impl Driver {
                         setup::reload_positions(shared, device, scope, initial_heads).await?
                     }
                     None => {
-                        setup::load_positions(shared, device, resume_from, initial_heads).await?
+                        setup::load_positions(shared, device, recency, resume_from, initial_heads)
+                            .await?
                     }
                 };
                 let Some(mut since) = status_sent_through else {

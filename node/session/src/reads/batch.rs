@@ -153,7 +153,7 @@ async fn read_shard<R: ConversationRead>(
             }
         };
         for ((id, _), output) in batch.conversations.iter().zip(outputs) {
-            result.fresh.extend((recency == Recency::Linearizable).then(|| id.slot()));
+            result.fresh.extend((recency != Recency::Monotonic).then(|| id.slot()));
             result.outputs.push((*id, output));
         }
     }
@@ -175,7 +175,7 @@ where
         let called =
             paced_timeout(READ_TIMEOUT, context.shards.call(*recency, request, answer)).await;
         match called.unwrap_or_else(|_| Err(problems::from_route(&UNAVAILABLE))) {
-            Err(problem) if *recency == Recency::Linearizable && !is_permanent(&problem) => {
+            Err(problem) if *recency != Recency::Monotonic && !is_permanent(&problem) => {
                 tracing::debug!("cannot catch up with a shard in time; reading any replica");
                 *recency = Recency::Monotonic;
             }

@@ -15,7 +15,7 @@ use chat::{ConversationId, Device, ListIndex, ListVersion, Seq, Timestamp};
 use delivery::resume::{AppliedIndexes, RecentChanges};
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
-use shard::read::conversation_lists::{SortKey, find_active, live_entries};
+use shard::read::conversation_lists::{SortKey, find_active, live_entries, start_read_barriers};
 use shard::read::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest};
 use store::StoreError;
 use store::tables::Direction;
@@ -218,7 +218,7 @@ impl ReadList {
     }
 }
 
-/// Reads the conversations that a connection must look at, linearizably if possible. `since` has the
+/// Reads the conversations that a connection must look at, at `wanted` if possible. `since` has the
 /// indexes of a resume token, and `required` the conversations that it names.
 ///
 /// # Errors
@@ -226,18 +226,20 @@ impl ReadList {
 pub(crate) async fn read_list(
     context: &SessionContext,
     identity: &Identity,
+    wanted: Recency,
     since: Option<Arc<AppliedIndexes>>,
     required: BTreeSet<ConversationId>,
 ) -> Result<ConversationList, Problem> {
     let backlog = BacklogCursor::default();
     let mut read = ReadList { identity: identity.clone(), since, required, active: None, backlog };
-    let mut recency = Recency::Linearizable;
+    start_read_barriers(&context.shards, &identity.user, wanted);
+    let mut recency = wanted;
     if let Some(list) = call(context, &mut recency, &read).await? {
-        return Ok(ConversationList { is_fresh: recency == Recency::Linearizable, ..list });
+        return Ok(ConversationList { is_fresh: recency != Recency::Monotonic, ..list });
     }
     let timeout = Some(READ_TIMEOUT);
-    let active =
-        find_active(&context.shards, &identity.user, Recency::Linearizable, timeout).await?;
+    let active = find_active(&context.shards, &identity.user, wanted, timeout).await?;
+    recency = recency.renewed();
     read.active = Some(active.ids);
     let no_answer = || Problem::from_code(ProblemCode::Internal);
     let mut list = call(context, &mut recency, &read).await?.ok_or_else(no_answer)?;
@@ -247,7 +249,7 @@ pub(crate) async fn read_list(
         list.conversations.extend(page.conversations);
         list.more = page.more;
     }
-    let is_fresh = recency == Recency::Linearizable;
+    let is_fresh = recency != Recency::Monotonic;
     Ok(ConversationList { is_fresh, unavailable: active.unavailable, ..list })
 }
 

@@ -265,7 +265,14 @@ async fn resume_across_split_catches_up_with_both_shards() {
         unacked: Some(BTreeSet::new()),
         has_channels: false,
     };
-    let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
+    let loaded = setup::load_positions(
+        Arc::new(context),
+        bob,
+        Recency::Linearizable,
+        Some(resume_from),
+        None,
+    )
+    .await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
     let barriers = route.barriers.lock();
     let [_list, first, second] = barriers[..] else { panic!("{barriers:?}") };
@@ -308,7 +315,14 @@ async fn resume_without_conversations_catches_up_only_with_the_list() {
         has_channels: false,
     };
     let slot = bob.user.slot();
-    let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
+    let loaded = setup::load_positions(
+        Arc::new(context),
+        bob,
+        Recency::Linearizable,
+        Some(resume_from),
+        None,
+    )
+    .await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
     assert_eq!(*route.barriers.lock(), [slot]);
 }

@@ -33,7 +33,10 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 pub use listing::{ListPage, PageRequest, notifiable_entries, unread_total};
-pub use live::{ActiveConversations, LiveEntries, SHORT_LIST_MAX, find_active, live_entries};
+pub use live::{
+    ActiveConversations, LiveEntries, SHORT_LIST_MAX, find_active, live_entries,
+    start_read_barriers,
+};
 pub use summary::{ConversationSummary, LastMessage};
 pub use token::{ListToken, TokenOwner};
 pub use window::{ListEntry, ListFilter, SortKey};
@@ -328,7 +331,7 @@ impl ConversationLists {
     /// If the user's shard is unavailable.
     pub async fn device_starts(&self, user: &UserId) -> Result<DeviceStarts, Problem> {
         let _scan = self.scan_locks.lock(user).await;
-        let recency = Recency::Linearizable;
+        let recency = Recency::Linearizable.pinned();
         let window =
             ListWindow::read(&self.shards, user, Selection::Nothing, recency, Some(START_TIMEOUT))
                 .await?;

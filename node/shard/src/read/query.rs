@@ -31,7 +31,7 @@ use crate::problems;
 use crate::routing::local_shards::Holding;
 pub use crate::routing::local_shards::LocalShard;
 use crate::routing::remote_shards::{RemoteShards, Routed, ShardRead};
-use crate::routing::router::{ROUTE_TIMEOUT, RouteError, Router};
+use crate::routing::router::{Moment, ROUTE_TIMEOUT, RouteError, Router};
 use crate::routing::rpc;
 
 /// A read of the rows of one shard. [`QueryServer::register`] makes it available to other nodes.
@@ -111,6 +111,32 @@ pub enum Recency {
     Monotonic,
     /// Includes every write that was acknowledged before the query.
     Linearizable,
+    /// Includes every write that was acknowledged before this moment. The queries of one request share
+    /// the moment, and so wait for one read barrier on each shard.
+    Since(Moment),
+}
+
+impl Recency {
+    /// Returns the recency for all queries of a request that begins now.
+    #[must_use]
+    pub fn pinned(self) -> Self {
+        self.since().map_or(Self::Monotonic, Self::Since)
+    }
+
+    /// Returns the recency for a query that must also include what earlier ones have seen in other shards.
+    #[must_use]
+    pub fn renewed(self) -> Self {
+        if self == Self::Monotonic { self } else { Self::Linearizable }
+    }
+
+    /// Returns the moment that a read barrier must cover, if one is needed.
+    pub(crate) fn since(self) -> Option<Moment> {
+        match self {
+            Self::Monotonic => None,
+            Self::Linearizable => Some(Moment::now()),
+            Self::Since(moment) => Some(moment),
+        }
+    }
 }
 
 /// Reads any shard of the cluster. Cheap to clone.
@@ -240,16 +266,18 @@ impl Shards {
     {
         debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
         let slot = request.target_slot();
-        let read_barrier = recency == Recency::Linearizable;
+        let since = recency.since();
         self.require_lease(recency).await.map_err(|error| problems::from_route(&error))?;
         loop {
             cost::pace().await;
+            let since = since.filter(|since| !self.0.router.is_fresh_since(slot, *since));
+            let read_barrier = since.is_some();
             let shard = match self.local_shard(slot).or_else(|| self.planted_replica(slot)) {
                 Some(shard) if !read_barrier => shard,
                 _ => {
                     let encode = || rpc::encode(request);
                     let read = ShardRead { slot, name: R::NAME, encode: &encode, read_barrier };
-                    let routed = Box::pin(self.route(read)).await?;
+                    let routed = Box::pin(self.route(read, since)).await?;
                     // All reads that have waited for one barrier continue at the same moment.
                     cost::pace().await;
                     match routed {
@@ -275,7 +303,7 @@ impl Shards {
         match &self.0.replicas {
             Replicas::Cluster(remote) => match recency {
                 Recency::Monotonic => remote.lease().require_confirmed_once().await,
-                Recency::Linearizable => remote.lease().require_valid().await,
+                Recency::Linearizable | Recency::Since(_) => remote.lease().require_valid().await,
             },
             #[cfg(any(test, feature = "testing"))]
             Replicas::Fixed(_) | Replicas::Placed(_) => Ok(()),
@@ -295,7 +323,11 @@ impl Shards {
     }
 
     /// Sends `read` to another node, or returns the local replica once it is recent enough.
-    async fn route(&self, mut read: ShardRead<'_>) -> Result<Routed, Problem> {
+    async fn route(
+        &self,
+        mut read: ShardRead<'_>,
+        mut since: Option<Moment>,
+    ) -> Result<Routed, Problem> {
         let deadline = Instant::now() + ROUTE_TIMEOUT;
         loop {
             let routed = match &self.0.replicas {
@@ -310,10 +342,10 @@ impl Shards {
                 }
             };
             let routed = routed.map_err(|error| problems::from_route(&error))?;
-            if !read.read_barrier || matches!(routed, Routed::Remote(_)) {
+            let (Routed::Local(_), Some(since)) = (&routed, since.take()) else {
                 return Ok(routed);
-            }
-            let barrier = self.0.router.read_barrier(read.slot).await;
+            };
+            let barrier = self.0.router.read_barrier_since(read.slot, since).await;
             barrier.map_err(|error| problems::from_route(&error))?;
             // The barrier may have applied a split, so look the replica up again.
             read.read_barrier = false;

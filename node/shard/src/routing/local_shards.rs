@@ -25,10 +25,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use chat::ConversationId;
 use cluster_config::ClusterConfig;
 use parking_lot::{Mutex, RwLock};
-use raft::{GroupId, NodeId};
+use raft::{GroupId, Moment, NodeId};
 use store::tables::Tables;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::router::SlotOwners;
 #[cfg(any(test, doc, feature = "testing"))]
@@ -157,9 +156,9 @@ struct Shared {
     owners: SlotOwners,
     short_list_max: usize,
     state: RwLock<State>,
-    /// For each group, the start time of the latest read barrier that succeeded. It bounds how
-    /// stale this node's reads of the group can be.
-    last_barriers: Mutex<BTreeMap<GroupId, Instant>>,
+    /// For each group, the latest moment that a successful read barrier has covered, and the group's
+    /// slots then. It bounds how stale this node's reads of the group can be.
+    last_barriers: Mutex<BTreeMap<GroupId, (Moment, Range<u16>)>>,
     /// Notified whenever the served shards may have changed.
     changed: watch::Sender<()>,
 }
@@ -319,16 +318,20 @@ impl LocalShards {
         self.0.owners.learn_owner(group, slots);
     }
 
-    /// Records that a read barrier on `group` that started at `started_at` has succeeded.
-    pub(crate) fn record_barrier(&self, group: GroupId, started_at: Instant) {
+    /// Records that a read barrier on `group` has succeeded, which began no earlier than `since`, and
+    /// after which the group had `slots`.
+    pub(crate) fn record_barrier(&self, group: GroupId, slots: Range<u16>, since: Moment) {
         let mut barriers = self.0.last_barriers.lock();
-        let last = barriers.entry(group).or_insert(started_at);
-        *last = started_at.max(*last);
+        if barriers.get(&group).is_none_or(|(last, _)| *last < since) {
+            barriers.insert(group, (since, slots));
+        }
     }
 
-    /// Returns the start time of the latest read barrier on `group` that succeeded.
-    pub(crate) fn last_barrier(&self, group: GroupId) -> Option<Instant> {
-        self.0.last_barriers.lock().get(&group).copied()
+    /// Returns the latest moment that was [recorded](Self::record_barrier) for `slot` in `group`. The
+    /// group may have lost the slot in a split that this node does not know of.
+    pub(crate) fn last_barrier(&self, group: GroupId, slot: u16) -> Option<Moment> {
+        let barriers = self.0.last_barriers.lock();
+        barriers.get(&group).filter(|(_, slots)| slots.contains(&slot)).map(|(since, _)| *since)
     }
 
     fn replace(&self, group: GroupId, slots: Range<u16>, index: u64) {
@@ -406,5 +409,15 @@ mod tests {
         local.0.state.write().placed.insert(group, true);
         local.apply_config(&bootstrapped().expect("a config"));
         assert_eq!(local.min_index(group), 7);
+    }
+
+    #[test]
+    fn read_barrier_does_not_count_for_slots_that_were_split_off() {
+        let tables = Arc::new(MemoryTables::new());
+        let local = LocalShards::new(NodeId(9), tables, SlotOwners::default(), SHORT_LIST_MAX);
+        let (group, before, after) = (GroupId(1), Moment::now(), Moment::now());
+        local.record_barrier(group, 0..10, after);
+        local.record_barrier(group, 0..20, before);
+        assert_eq!([9, 10].map(|slot| local.last_barrier(group, slot)), [Some(after), None]);
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
-use raft::{GroupId, NodeId};
+use raft::{GroupId, Moment, NodeId};
 use runtime::cost;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -205,8 +205,8 @@ impl RemoteShards {
         deadline: Instant,
     ) -> Result<Option<Bytes>, RouteError> {
         let ShardRead { slot, name, read_barrier, .. } = *read;
-        let started_at = Instant::now();
-        let time_left = deadline.saturating_duration_since(started_at);
+        let started = Moment::now();
+        let time_left = deadline.saturating_duration_since(started.instant());
         if time_left.is_zero() {
             self.peers.log_failure("read", group, None);
             return Err(UNAVAILABLE);
@@ -261,7 +261,7 @@ impl RemoteShards {
         self.local.observe(served, &slots, index);
         self.set_source(served, node);
         if read_barrier {
-            self.local.record_barrier(served, started_at);
+            self.local.record_barrier(served, slots, started);
         }
         Ok(Some(response.slice_ref(result)))
     }

@@ -30,7 +30,7 @@ pub use group_client::UNAVAILABLE;
 pub(crate) use group_client::{GroupClient, ROUTE_TIMEOUT};
 pub use order::CommandOrder;
 pub use owners::SlotOwners;
-pub use raft::Certainty;
+pub use raft::{Certainty, Moment};
 pub use raft_router::RaftRouter;
 pub use receipts::Receipt;
 use receipts::ReceiptQueue;
@@ -132,6 +132,28 @@ pub trait RouterBackend: Send + Sync + 'static {
     /// was acknowledged before the call.
     fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
 
+    /// Like `read_barrier`, for the writes that were acknowledged before `since`. It shares any barrier
+    /// on the shard that has begun after that.
+    fn read_barrier_since(
+        &self,
+        slot: u16,
+        since: Moment,
+    ) -> BoxFuture<'static, Result<(), RouteError>> {
+        let _ = since;
+        self.read_barrier(slot)
+    }
+
+    /// Begins the barrier that `read_barrier_since` would wait for, if this node holds the shard.
+    fn start_read_barrier(&self, slot: u16, since: Moment) {
+        let _ = (slot, since);
+    }
+
+    /// Returns whether a barrier that covers `since` has succeeded on the shard of `slot`.
+    fn is_fresh_since(&self, slot: u16, since: Moment) -> bool {
+        let _ = (slot, since);
+        false
+    }
+
     /// Like `read_barrier`, but resolves only once this node's own replica has applied those writes.
     /// Fails if it has none.
     fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
@@ -214,6 +236,25 @@ impl Router {
     /// See [`RouterBackend::read_barrier`].
     pub async fn read_barrier(&self, slot: u16) -> Result<(), RouteError> {
         self.backend.read_barrier(slot).await
+    }
+
+    /// See [`RouterBackend::read_barrier_since`].
+    pub(crate) async fn read_barrier_since(
+        &self,
+        slot: u16,
+        since: Moment,
+    ) -> Result<(), RouteError> {
+        self.backend.read_barrier_since(slot, since).await
+    }
+
+    /// See [`RouterBackend::start_read_barrier`].
+    pub(crate) fn start_read_barrier(&self, slot: u16, since: Moment) {
+        self.backend.start_read_barrier(slot, since);
+    }
+
+    /// See [`RouterBackend::is_fresh_since`].
+    pub(crate) fn is_fresh_since(&self, slot: u16, since: Moment) -> bool {
+        self.backend.is_fresh_since(slot, since)
     }
 
     /// See [`RouterBackend::local_read_barrier`].

@@ -27,7 +27,7 @@ type ProposedEntries = Arc<Mutex<VecDeque<(u64, EntryData, Completion<WriteResul
 
 /// Creates a queue that collects its entries instead of passing them to openraft.
 fn new_queue(adjust: fn(&mut Config)) -> (Arc<ProposalQueue>, ProposedEntries, FatalLatch) {
-    new_queue_with(adjust, Box::new(|queue| queue.dispatch()))
+    new_queue_with(adjust, Box::new(|queue| _ = queue.dispatch()))
 }
 
 fn new_queue_with(
@@ -302,4 +302,30 @@ async fn wrong_number_of_outcomes_is_fatal() {
     done.on_complete(Ok(ClientWriteResponse { log_id, data, membership: None }));
     assert_eq!(now_or_never(outcome), Some(Err(ProposeError::Unknown)));
     assert!(fatal_latch.wait().await.reason().contains("0 outcomes for 1 commands"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_overlap_on_a_long_path_and_within_its_window() {
+    let (queue, proposed, _) =
+        new_queue_with(|_| (), Dispatcher::start(&tokio::runtime::Handle::current()).schedule_fn());
+    queue.set_role(ReplicaRole::Leader { term: 5 });
+    queue.on_term_established(5);
+    let pass = |ms| tokio::time::sleep(Duration::from_millis(ms));
+    let _measured = submit(&queue, "a");
+    pass(160).await;
+    complete_entry(&proposed);
+
+    let mut outcomes = vec![submit(&queue, "b")];
+    pass(2).await;
+    outcomes.extend([submit(&queue, "c"), submit(&queue, "d")]);
+    outcomes.push(queue.submit(vec![0; 64 << 10].into()).expect("the command is admitted"));
+    pass(2).await;
+    assert_eq!(proposed.lock().len(), 1, "entries start a sixteenth of a round trip apart");
+    pass(100).await;
+    assert_eq!(proposed.lock().len(), 2, "the large command does not fit into the window");
+    assert_eq!(complete_entry(&proposed), ["b"]);
+    assert_eq!(complete_entry(&proposed), ["c", "d"]);
+    pass(1).await;
+    assert_eq!(complete_entry(&proposed).len(), 1);
+    assert!(outcomes.into_iter().all(|outcome| matches!(now_or_never(outcome), Some(Ok(_)))));
 }

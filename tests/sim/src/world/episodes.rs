@@ -27,7 +27,7 @@ use super::World;
 use super::placement::node_index;
 use super::script::{Outcome, ensure, user_id};
 use crate::faults::Fault;
-use crate::network::{MS, SECOND, Time};
+use crate::network::{LatencyRange, MS, SECOND, Time};
 use crate::probe::Probe;
 use crate::rng::SeededRng;
 
@@ -105,7 +105,8 @@ impl World {
         for episode in dormancy.into_iter().chain(self.settings.episodes.iter().copied()) {
             self.devices.clear();
             self.monitor.stop_sampling_cursors();
-            self.network.0.lock().delays.max = self.settings.delays.max.min(NETWORK_DELAY_MAX);
+            let max = self.settings.delays.max.min(NETWORK_DELAY_MAX);
+            self.network.0.lock().delays = LatencyRange { min: MS / 4, max };
             self.trace(&format!("episode {episode:?} begins"));
             let incarnations = self.network.0.lock().incarnations.clone();
             let verdict = self.play(episode);

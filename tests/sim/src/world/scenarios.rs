@@ -4,6 +4,7 @@
 mod availability;
 mod load;
 mod partial_replication;
+mod round_trips;
 
 use std::sync::Once;
 use std::time::Duration;

@@ -64,6 +64,7 @@ pub async fn unread_total(
     user: &UserId,
     recency: Recency,
 ) -> Result<UnreadTotal, Problem> {
+    let recency = recency.pinned();
     let read = || ListWindow::read(shards, user, Selection::Nothing, recency, None);
     // The head's sum includes the summaries of live entries, so both must be of the same version.
     let is_torn = |window: &ListWindow| {
@@ -147,6 +148,7 @@ impl ConversationLists {
         request: PageRequest,
     ) -> Result<ListPage, Problem> {
         let PageRequest { filter, after, limit, recency } = request;
+        let recency = recency.pinned();
         let _scan = self.scan_locks.lock(user).await;
         let selection = Selection::Page { filter, after, limit };
         let mut window = ListWindow::read(&self.shards, user, selection, recency, None).await?;
@@ -154,7 +156,7 @@ impl ConversationLists {
         let mut page = ListPage { is_incomplete, ..ListPage::default() };
         page.token.version = window.head.version;
         // Stale reads may miss a change for good, so their token is refused like an old one.
-        if recency == Recency::Linearizable {
+        if recency != Recency::Monotonic {
             page.token.owner = owner;
         }
         let mut entries = std::mem::take(&mut window.selected);
@@ -213,10 +215,10 @@ impl ConversationLists {
         since: &ListToken,
         limit: usize,
     ) -> Result<ListPage, Problem> {
+        let recency = Recency::Linearizable.pinned();
         let _scan = self.scan_locks.lock(user).await;
         let selection = Selection::Changes { after: since.version, limit };
-        let window =
-            ListWindow::read(&self.shards, user, selection, Recency::Linearizable, None).await?;
+        let window = ListWindow::read(&self.shards, user, selection, recency, None).await?;
         if since.owner != owner || since.version > window.head.version {
             let detail = "the list's changes since this token are unknown; read the list again";
             return Err(Problem::new(ProblemCode::CursorExpired, detail).with_field("since"));
@@ -228,7 +230,7 @@ impl ConversationLists {
         let mut page = ListPage { token, is_incomplete, ..ListPage::default() };
         // Live entries come first, each with its stamp.
         let mut changed: Vec<(ListEntry, Option<Stamp>)> = Vec::new();
-        let states = self.live_states(user, &window, Recency::Linearizable).await?;
+        let states = self.live_states(user, &window, recency).await?;
         for (entry, state) in window.live.iter().zip(states) {
             match state {
                 Lookup::Member(state) => {
@@ -330,11 +332,12 @@ impl ConversationLists {
         let read = ReadState { user: user.clone() };
         let remaining = window.remaining(recency);
         let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
-        // The user may have joined after the shard was asked for its active conversations.
-        let is_unsure = |state: &Lookup<_>| remaining != recency && matches!(state, Lookup::Left);
+        // The user may have joined after the request's read barrier on the conversation's shard.
+        let is_unsure =
+            |state: &Lookup<_>| recency != Recency::Monotonic && matches!(state, Lookup::Left);
         let unsure = window.live.iter().zip(&states).filter(|(_, state)| is_unsure(state));
         let unsure = Vec::from_iter(unsure.map(|(entry, _)| entry.clone()));
-        let current = look_up(&self.shards, window, recency, &read, &unsure).await?;
+        let current = look_up(&self.shards, window, recency.renewed(), &read, &unsure).await?;
         for (state, current) in states.iter_mut().filter(|state| is_unsure(state)).zip(current) {
             *state = current;
         }

@@ -60,6 +60,23 @@ pub fn live_entries(
     Ok(Some(LiveEntries { head, entries, is_whole_list: false }))
 }
 
+/// Starts the read barriers that a request for the list of `user` will probably need, so that they share
+/// one round trip. It guesses from this node's replica of the list, and does nothing without one.
+pub fn start_read_barriers(shards: &Shards, user: &UserId, recency: Recency) {
+    let (Recency::Since(since), Some(shard)) = (recency, shards.local_shard(user.slot())) else {
+        return;
+    };
+    // The request's own read reports a storage error.
+    let Ok(entries) = shard.list_entries(user, None, shard.short_list_max() + 1) else { return };
+    let is_long = entries.len() > shard.short_list_max();
+    for local in shards.all_local() {
+        let slots = local.slots();
+        if is_long || entries.iter().any(|(id, _)| slots.contains(&id.slot())) {
+            shards.router().start_read_barrier(slots.start, since);
+        }
+    }
+}
+
 /// A user's active conversations.
 #[derive(Default)]
 pub struct ActiveConversations {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use store::tables::Direction;
 
-use super::live::{LiveEntries, find_active, live_entries, query_within};
+use super::live::{LiveEntries, find_active, live_entries, query_within, start_read_barriers};
 use crate::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 #[cfg(feature = "testing")]
 use crate::routing::rpc::SimulatedField;
@@ -165,12 +165,14 @@ impl ListWindow {
         recency: Recency,
         timeout: Option<Duration>,
     ) -> Result<Self, Problem> {
+        start_read_barriers(shards, user, recency);
         let query = |active| ReadWindow { user: user.clone(), active, selection };
         if let Some(window) = query_within(shards, query(None), recency, timeout).await? {
             return Ok(window);
         }
         let active = find_active(shards, user, recency, timeout).await?;
-        let window = query_within(shards, query(Some(active.ids)), recency, timeout).await?;
+        let window =
+            query_within(shards, query(Some(active.ids)), recency.renewed(), timeout).await?;
         let window = window.ok_or_else(|| Problem::from_code(ProblemCode::Internal))?;
         Ok(Self { unavailable: active.unavailable, ..window })
     }

@@ -166,12 +166,13 @@ async fn read_shard<R: KeyRead>(
 ) -> Result<Vec<R::Value>, Problem> {
     let mut values = Vec::with_capacity(keys.len());
     // Keys in slots below this one need no further read barrier.
-    let mut recent_below = if recency == Recency::Linearizable { 0 } else { chat::SLOTS };
+    let since = recency.since();
+    let mut recent_below = if since.is_some() { 0 } else { chat::SLOTS };
     while let Some(&(slot, _)) = keys.get(values.len()) {
         let rest = &keys[values.len()..];
         let part = if shards.local_shard(slot).is_some() {
-            if slot >= recent_below {
-                let barrier = shards.router().read_barrier(slot).await;
+            if let Some(since) = since.filter(|_| slot >= recent_below) {
+                let barrier = shards.router().read_barrier_since(slot, since).await;
                 barrier.map_err(|error| problems::from_route(&error))?;
                 recent_below = shards.router().shard_end(slot);
             }

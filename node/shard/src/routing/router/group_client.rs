@@ -9,7 +9,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::{Group, GroupId, NodeId, ProposeError, Raft, ReadError};
+use raft::{Group, GroupId, Moment, NodeId, ProposeError, Raft, ReadError};
 use runtime::cost::Budget;
 use tokio::time::Instant;
 
@@ -225,12 +225,16 @@ impl GroupClient {
         submission.wait_for_outcome(first, deadline)
     }
 
-    /// Waits until this node has applied all previously acknowledged writes. Reads have no side
-    /// effects, so this retries as long as a leader can still be elected.
-    pub(crate) async fn read_barrier(self, deadline: Instant) -> Result<(), RouteError> {
+    /// Waits until this node has applied all writes acknowledged before `since`. Reads have no
+    /// side effects, so this retries as long as a leader can still be elected.
+    pub(crate) async fn read_barrier(
+        self,
+        since: Moment,
+        deadline: Instant,
+    ) -> Result<(), RouteError> {
         let LeaderView::Replica(replica) = self.view() else { return Err(UNAVAILABLE) };
         loop {
-            match tokio::time::timeout_at(deadline, replica.ensure_linearizable()).await {
+            match tokio::time::timeout_at(deadline, replica.catch_up_with(since)).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(ReadError::Stopped)) => return Err(RouteError::Stopped),
                 Ok(Err(ReadError::Unavailable))

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chat::{Command, ConversationId, Outcome};
 use futures::future::{BoxFuture, join_all};
 use proto::CommandResponse;
-use raft::{GroupId, NodeId, Raft};
+use raft::{GroupId, Moment, NodeId, Raft};
 use runtime::cost;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -157,7 +157,12 @@ impl RaftRouter {
     }
 
     /// Runs a read barrier on the replica that queries of `slot` read.
-    async fn run_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+    async fn run_read_barrier(
+        self,
+        slot: u16,
+        since: Moment,
+        deadline: Instant,
+    ) -> Result<(), RouteError> {
         self.remote.lease().require_valid().await?;
         let read = ShardRead { slot, name: READ_BARRIER, encode: &Bytes::new, read_barrier: true };
         let mut owner_changes = self.owners.subscribe();
@@ -169,7 +174,7 @@ impl RaftRouter {
             // for a timeout.
             let result = tokio::select! {
                 biased;
-                result = self.try_local_barrier(slot, deadline) => result,
+                result = self.try_local_barrier(slot, since, deadline) => result,
                 () = self.wait_until_not_local(slot) => Ok(false),
             };
             // If the replica was moved away meanwhile, later queries read another one, for which
@@ -186,6 +191,10 @@ impl RaftRouter {
         }
     }
 
+    fn last_barrier(&self, slot: u16) -> Option<Moment> {
+        self.remote.local().last_barrier(self.owners.owner(slot)?, slot)
+    }
+
     /// Resolves once this node no longer serves the shard of `slot`.
     async fn wait_until_not_local(&self, slot: u16) {
         let local = self.remote.local();
@@ -198,7 +207,8 @@ impl RaftRouter {
 
     async fn run_local_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
         let mut owner_changes = self.owners.subscribe();
-        while !self.try_local_barrier(slot, deadline).await? {
+        let since = Moment::now();
+        while !self.try_local_barrier(slot, since, deadline).await? {
             if Instant::now() >= deadline {
                 return Err(UNAVAILABLE);
             }
@@ -211,17 +221,22 @@ impl RaftRouter {
     /// Runs a read barrier on this node's replica of the owner of `slot`. Returns `false` if that
     /// does not run here, or if the shard was split before the read index, so that the new owner
     /// must confirm.
-    async fn try_local_barrier(&self, slot: u16, deadline: Instant) -> Result<bool, RouteError> {
+    async fn try_local_barrier(
+        &self,
+        slot: u16,
+        since: Moment,
+        deadline: Instant,
+    ) -> Result<bool, RouteError> {
         let Some(group) = self.owners.owner(slot) else { return Ok(false) };
         let Some(client) = GroupClient::for_group(self.node, &self.raft, &self.peers, group) else {
             return Ok(false);
         };
-        let started_at = Instant::now();
-        client.read_barrier(deadline).await?;
+        client.read_barrier(since, deadline).await?;
         let owns =
             self.owners.holds(group, &(slot..slot + 1)) && self.owners.owner(slot) == Some(group);
-        if owns {
-            self.remote.local().record_barrier(group, started_at);
+        // Later queries do not read a replica that was moved away meanwhile.
+        if owns && let Holding::Local(shard) = self.remote.local().holding(slot) {
+            self.remote.local().record_barrier(group, shard.slots(), since);
         }
         Ok(owns)
     }
@@ -246,7 +261,27 @@ impl RouterBackend for RaftRouter {
     }
 
     fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        Box::pin(self.clone().run_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
+        self.read_barrier_since(slot, Moment::now())
+    }
+
+    fn read_barrier_since(
+        &self,
+        slot: u16,
+        since: Moment,
+    ) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(self.clone().run_read_barrier(slot, since, Instant::now() + ROUTE_TIMEOUT))
+    }
+
+    fn start_read_barrier(&self, slot: u16, since: Moment) {
+        if let Holding::Local(shard) = self.remote.local().holding(slot)
+            && let Some(replica) = self.raft.group(shard.group())
+        {
+            replica.start_catching_up_with(since);
+        }
+    }
+
+    fn is_fresh_since(&self, slot: u16, since: Moment) -> bool {
+        self.last_barrier(slot) >= Some(since)
     }
 
     fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
@@ -260,7 +295,6 @@ impl RouterBackend for RaftRouter {
     }
 
     fn fresh_at(&self, slot: u16) -> Option<Instant> {
-        let group = self.owners.owner(slot)?;
-        self.remote.local().last_barrier(group)
+        self.last_barrier(slot).map(Moment::instant)
     }
 }

@@ -60,6 +60,11 @@ impl World {
             nodes >= 3 && self.servers.iter().all(Server::is_ready),
         )?;
         self.wait_for("the replicas settle", Self::replicas_are_settled)?;
+        // As a load balancer has. A node that has never been ready waits for missing peers.
+        self.wait_for("every node passes its readiness check", |world| {
+            let mut gateways = world.servers.iter().filter_map(Server::gateway);
+            gateways.all(|gateway| gateway.readiness().ready)
+        })?;
         self.start_sdk_clients()?;
         // These stay on their node, as a client without an SDK does.
         let mut bystanders = Vec::new();

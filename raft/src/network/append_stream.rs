@@ -1,0 +1,198 @@
+//! Sends one replica the requests of an openraft replication stream, and yields the responses in order.
+//!
+//! The [`Pipeline`] decides when requests overlap, and how large they may be. A request that is too
+//! large is sent in parts, so that it does not hold up the heartbeats behind it.
+//!
+//! A new commit index without entries gets no response. That saves a quarter of a round's Raft messages,
+//! and the next entry does not wait behind it. If it is lost, the next entry or heartbeat repeats it.
+//!
+//! [`Pipeline`]: crate::pipeline::Pipeline
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt as _};
+use openraft::RPCTypes;
+use tokio::time::{Instant, sleep_until};
+
+use super::catch_up::last_log_id;
+use super::outbound::{PeerClient, PendingResponse, RpcResult};
+use crate::NetworkError;
+use crate::codec::{self, RpcRequest, RpcResponse};
+use crate::type_config::{AppendEntriesRequest, AppendResult, Entry, EntryPayload, LogId};
+
+/// On a long path, a request's timeout grows by this many round trips. Sending it again would only
+/// lengthen the queue that has delayed it.
+const TIMEOUT_ROUND_TRIPS: u32 = 8;
+
+pub(super) struct AppendStream<'a, S> {
+    client: &'a mut PeerClient,
+    /// `None` once it has ended.
+    requests: Option<S>,
+    timeout: Duration,
+    /// What was taken from `requests`, and waits for its turn.
+    unsent: Option<AppendEntriesRequest>,
+    in_flight: VecDeque<InFlightAppend>,
+    /// Whether the replica has stored a request. The first may be a heartbeat or a probe, which needs
+    /// its response.
+    is_matched: bool,
+}
+
+struct InFlightAppend {
+    response: PendingResponse,
+    last: Option<LogId>,
+    sent_at: Instant,
+    bytes: usize,
+    /// The bytes in flight just after it was sent.
+    total_bytes: usize,
+}
+
+impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
+    pub(super) fn new(client: &'a mut PeerClient, requests: S, timeout: Duration) -> Self {
+        let requests = Some(requests);
+        let in_flight = VecDeque::new();
+        Self { client, requests, timeout, unsent: None, in_flight, is_matched: false }
+    }
+
+    /// Returns the next response. The stream ends after one that does not confirm its whole request.
+    pub(super) async fn next(&mut self) -> Option<RpcResult<AppendResult>> {
+        loop {
+            if self.in_flight.is_empty()
+                && let Err(error) = self.send_alone().await?
+            {
+                self.end();
+                return Some(Err(error));
+            }
+            let send_at = self.next_send_time();
+            let overlaps = self.is_matched && self.client.pipeline.long_round_trip().is_some();
+            let requests = self.requests.as_mut().filter(|_| overlaps && self.unsent.is_none());
+            let oldest = self.in_flight.front_mut()?;
+            tokio::select! {
+                biased;
+                response = &mut oldest.response => return Some(self.complete(response)),
+                request = or_never(requests.map(|it| it.next())) => self.accept(request),
+                () = or_never(send_at.map(sleep_until)) => self.send(),
+            }
+        }
+    }
+
+    /// Sends the next request while none is in flight. Returns `None` if there is no more.
+    async fn send_alone(&mut self) -> Option<RpcResult<()>> {
+        while self.unsent.is_none() {
+            let request = self.requests.as_mut()?.next().await;
+            self.accept(request);
+        }
+        let is_ready = self.client.wait_before_append(self.unsent.as_ref()?).await;
+        Some(is_ready.map(|()| self.send()))
+    }
+
+    fn accept(&mut self, request: Option<AppendEntriesRequest>) {
+        match request {
+            None => self.requests = None,
+            Some(commit) if self.is_matched && commit.entries.is_empty() => {
+                self.client.send_one_way(RpcRequest::AppendEntries(commit));
+            }
+            Some(request) => self.unsent = Some(request),
+        }
+    }
+
+    /// Returns when the unsent request may join those in flight, if it may.
+    fn next_send_time(&self) -> Option<Instant> {
+        let request = self.unsent.as_ref().filter(|_| self.is_matched)?;
+        let pipeline = &self.client.pipeline;
+        let fits = entry_bytes(request.entries.first()?) <= pipeline.room(self.bytes_in_flight());
+        let start = pipeline.next_start(self.in_flight.len(), self.in_flight.back()?.sent_at)?;
+        (fits && !self.client.must_wait_before_append(request)).then_some(start)
+    }
+
+    fn bytes_in_flight(&self) -> usize {
+        self.in_flight.iter().map(|append| append.bytes).sum()
+    }
+
+    /// Sends as much of the unsent request as fits into the window, and at least one entry.
+    fn send(&mut self) {
+        let Some(mut request) = self.unsent.take() else { return };
+        let before = self.bytes_in_flight();
+        self.unsent = split_off(&mut request, self.client.pipeline.room(before));
+        // The first request may be a probe, of which openraft wants only one response. It sends the rest
+        // in a new stream.
+        if !self.is_matched && self.unsent.take().is_some() {
+            self.requests = None;
+        }
+        let bytes = request.entries.iter().map(entry_bytes).sum();
+        let last = last_log_id(&request);
+        self.client.throttle.record_sent(last);
+        let round_trip = self.client.pipeline.long_round_trip().unwrap_or_default();
+        let timeout = self.timeout + round_trip * TIMEOUT_ROUND_TRIPS;
+        let response = self.client.start_call(RpcRequest::AppendEntries(request), timeout);
+        let sent_at = Instant::now();
+        let total_bytes = before + bytes;
+        self.in_flight.push_back(InFlightAppend { response, last, sent_at, bytes, total_bytes });
+    }
+
+    /// Handles the response to the oldest request.
+    fn complete(
+        &mut self,
+        response: <PendingResponse as Future>::Output,
+    ) -> RpcResult<AppendResult> {
+        let append = self.in_flight.pop_front().expect("it has just been answered");
+        if matches!(response, Err(NetworkError::Timeout)) {
+            self.client.pipeline.record_timeout(append.total_bytes);
+        }
+        let response = self.client.decode_response(response, RPCTypes::AppendEntries, self.timeout);
+        let result = response.and_then(|response| match response {
+            RpcResponse::AppendEntries(result) => Ok(result),
+            response => self.client.unexpected_response(&response),
+        });
+        if result.is_ok() {
+            // A heartbeat is accepted even with a full disk, so it does not clear the flag.
+            self.client.disk_full &= append.bytes == 0;
+            self.client.throttle.record_duration(append.sent_at.elapsed());
+            self.client.pipeline.record(append.sent_at, append.total_bytes);
+        }
+        self.is_matched = matches!(&result, Ok(Ok(matched)) if *matched == append.last);
+        if !self.is_matched {
+            self.end();
+        }
+        result
+    }
+
+    fn end(&mut self) {
+        self.requests = None;
+        self.unsent = None;
+        self.in_flight.clear();
+    }
+}
+
+async fn or_never<T>(future: Option<impl Future<Output = T>>) -> T {
+    match future {
+        Some(future) => future.await,
+        None => pending().await,
+    }
+}
+
+/// Returns about how many bytes `entry` takes in a request; never zero.
+fn entry_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(data) => codec::estimated_record_bytes(&data.0) as usize,
+        EntryPayload::Blank | EntryPayload::Membership(_) => size_of::<LogId>(),
+    }
+}
+
+/// Leaves in `request` its first entry and those that fit into `bytes_max`. Returns the request for
+/// the others, if there are any.
+fn split_off(request: &mut AppendEntriesRequest, bytes_max: usize) -> Option<AppendEntriesRequest> {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        bytes += entry_bytes(entry);
+        bytes <= bytes_max
+    };
+    let count = request.entries.iter().take_while(fits).count().max(1);
+    if count >= request.entries.len() {
+        return None;
+    }
+    let entries = request.entries.split_off(count);
+    let AppendEntriesRequest { vote, leader_commit, .. } = *request;
+    Some(AppendEntriesRequest { vote, prev_log_id: last_log_id(request), entries, leader_commit })
+}
