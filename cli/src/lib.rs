@@ -63,7 +63,7 @@ fn dispatch_run(command: RunGroup) -> CommandResult {
         RunGroup::Init(args) => server::init::run(&args),
         RunGroup::Start(args) => server::start::run(&args),
         RunGroup::Config(ConfigCommand::Check { config, json }) => {
-            server::start::check_config(&config, json)
+            block_on(server::start::check_config(&config, json))
         }
         RunGroup::Config(ConfigCommand::Default { json }) => server::config::print_default(json),
         RunGroup::Config(ConfigCommand::Show { config, origin, json }) => {

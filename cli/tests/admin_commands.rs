@@ -101,12 +101,22 @@ fn the_operations_port_takes_the_node_key_or_an_operator_token(
 }
 
 #[test]
-fn config_check_refuses_an_issuer_without_an_audience() {
+fn config_check_refuses_what_start_would_refuse() {
     let home = TestHome::new();
-    let node =
-        TestNode::prepare_with(&home, 1, "[[auth.issuers]]\nissuer = 'app'\nkeys = 'keys.json'\n");
-    let refused = home.run(&["config", "check", "--config", node.config_path()]);
-    assert!(!refused.status.success() && stderr(&refused).contains("audience"), "{refused:?}");
+    let [file, keys] = ["check.toml", "keys"].map(|name| home.dir.path().join(name));
+    std::fs::write(keys, r#"{"keys":[]}"#).expect("written");
+    for (config, expected) in [
+        ("[[auth.issuers]]\nissuer = 'app'\nkeys = 'keys'", "audience"),
+        ("[[auth.issuers]]\nissuer = 'app'\naudience = 'chat'\nkeys = 'keys'", "auth.issuers"),
+        ("push.ca_file = 'missing.pem'", "missing.pem"),
+        ("tls.client_certificate = 'missing.pem'\ntls.client_key = 'keys'", "missing.pem"),
+        ("storage.node_key = 'keys'", "32"),
+        ("log.filter = 'a=b=c'", "log.filter"),
+    ] {
+        std::fs::write(&file, format!("data = 'data'\n{config}")).expect("written");
+        let refused = home.run(&["config", "check", "--config", file.to_str().expect("UTF-8")]);
+        assert!(!refused.status.success() && stderr(&refused).contains(expected), "{refused:?}");
+    }
 }
 
 #[test]

@@ -163,8 +163,15 @@ fn node_with_a_wiped_disk_rejoins_under_a_new_id() {
     assert_eq!(refused.status.code(), Some(5), "the token is used up: {}", stderr(&refused));
     let created = cluster.run_ok(&["node", "join-token"]);
     let token = created["token"].as_str().expect("a token").to_owned();
+    let refused =
+        home.run(&["start", "--config", cluster.nodes[2].config_path(), "--join", &token]);
+    assert!(stderr(&refused).contains("run `synod node replace 3`"), "{}", stderr(&refused));
+    let created = cluster.run_ok(&["node", "replace", "3"]);
     let same_addresses = cluster.nodes.remove(2);
-    cluster.join(same_addresses, &token);
+    cluster.join(same_addresses, created["token"].as_str().expect("a token"));
+    let listed = cluster.run_ok(&["node", "ls"]);
+    let mut old = listed["nodes"].as_array().expect("a list").iter().filter(|it| it["node"] == 3);
+    assert!(old.all(|it| it["votes"] == Value::Array(Vec::new())), "ready too early: {listed}");
     let ids = cluster.run_ok(&["node", "show", "4"]);
     assert_eq!(ids["node"], Value::from(4), "an id is never reused");
 }

@@ -167,6 +167,12 @@ fn apply_to_config(
             existing.addresses = addresses.clone();
             Ok(Some(Event::AddressesChanged { node: *node }))
         }
+        Command::SetZone { node, zone } => {
+            check_bound(is_valid_name(zone), "zone")?;
+            let existing = config.nodes.get_mut(node).ok_or(Refusal::NoSuchNode(*node))?;
+            let has_changed = existing.zone.replace(zone.clone()).as_ref() != Some(zone);
+            Ok(has_changed.then(|| Event::ZoneChanged { node: *node, zone: zone.clone() }))
+        }
         Command::ReportCapacity { node, capacity } => {
             membership::set_capacity(config, *node, *capacity)
         }
@@ -176,8 +182,8 @@ fn apply_to_config(
         Command::ChangeSetting(setting) => {
             check_bound(setting.is_within_bounds(), setting.name())?;
             let before = config.settings.clone();
-            config.settings.change(*setting);
-            Ok((before != config.settings).then_some(Event::SettingChanged(*setting)))
+            config.settings.change(setting.clone());
+            Ok((before != config.settings).then_some(Event::SettingChanged(setting.clone())))
         }
         Command::AddTokenKey(key) => add_token_key(config, key),
         Command::RetireTokenKey { id } => retire_token_key(config, *id),
@@ -315,6 +321,7 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
         Event::NodeStateChanged { node, before, after } => {
             format!("node {node}: {} -> {}", before.as_str(), after.as_str())
         }
+        Event::ZoneChanged { node, zone } => format!("node {node}: zone {zone}"),
         Event::AddressesChanged { node } => format!("node {node}: new addresses"),
         Event::CapacityChanged { node, capacity } => {
             format!("node {node}: disk capacity is {}", capacity.as_str())
@@ -433,18 +440,21 @@ pub(crate) fn check_node_spec(spec: &crate::NodeSpec) -> Result<(), Refusal> {
 }
 
 fn check_addresses(addresses: &crate::Addresses) -> Result<(), Refusal> {
-    let is_valid = |address: &str| {
-        address.len() <= ADDRESS_BYTES_MAX
-            && address.rsplit_once(':').is_some_and(|(host, port)| {
-                !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
-            })
-    };
-    check_bound(is_valid(&addresses.client), "addresses.client")?;
-    check_bound(is_valid(&addresses.peer), "addresses.peer")?;
-    check_bound(is_valid(&addresses.operations), "addresses.operations")
+    check_bound(is_valid_address(&addresses.client), "addresses.client")?;
+    check_bound(is_valid_address(&addresses.peer), "addresses.peer")?;
+    check_bound(is_valid_address(&addresses.operations), "addresses.operations")
 }
 
-fn is_valid_name(text: &str) -> bool {
+/// Returns whether a node may advertise `address`, which must be `host:port`.
+pub fn is_valid_address(address: &str) -> bool {
+    address.len() <= ADDRESS_BYTES_MAX
+        && address.rsplit_once(':').is_some_and(|(host, port)| {
+            !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
+        })
+}
+
+/// Returns whether `text` may name a zone or an operator.
+pub fn is_valid_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
 }
 

@@ -60,6 +60,13 @@ pub enum Command {
         /// The new addresses.
         addresses: Addresses,
     },
+    /// Changes a node's zone. Proposed by that node.
+    SetZone {
+        /// The node to update.
+        node: NodeId,
+        /// Its failure domain.
+        zone: String,
+    },
     /// Reports how much room a node has for replicas. Proposed by that node.
     ReportCapacity {
         /// The reporting node.
@@ -308,6 +315,13 @@ pub enum Event {
     AddressesChanged {
         /// The affected node.
         node: NodeId,
+    },
+    /// A node is in another zone.
+    ZoneChanged {
+        /// The affected node.
+        node: NodeId,
+        /// Its new zone.
+        zone: String,
     },
     /// A setting has a new value.
     SettingChanged(Setting),

@@ -48,6 +48,7 @@ mod settings;
 mod size;
 mod token_key;
 mod trust;
+mod zones;
 
 pub use acme::{AcmeAccount, AcmeEvent, AcmeState, PUBLIC_NAMES_MAX, PublicCertificate};
 pub use admission::{
@@ -55,7 +56,7 @@ pub use admission::{
     Operator, OperatorClaim,
 };
 pub use api_key::{API_KEYS_MAX, ApiKey, ApiScope, ApiScopeError};
-pub use apply::apply;
+pub use apply::{apply, is_valid_address, is_valid_name};
 pub use backup_key::BackupKey;
 pub use command::{Command, ConfigApplyResult, Event, NodeSpec, Outcome};
 pub use config::{
@@ -76,3 +77,4 @@ pub use settings::{ACCESS_TOKEN_TTL_MAX, Policy, SHARD_SPLIT_BYTES_MIN, Setting,
 pub use size::{Halves, ShardLoad, ShardSize, SizeReport};
 pub use token_key::TokenKey;
 pub use trust::{CaRotation, CertificateStatus, TrustState};
+pub use zones::ZoneMajority;

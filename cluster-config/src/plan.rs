@@ -8,13 +8,14 @@
 //! In the desired state:
 //!
 //! - Each group has an odd number of voters, as many as the replication factor and the nodes allow.
+//! - It has fewer, but at least three, if that is the only way that no zone holds a majority of them.
 //! - No two voters share a zone while another zone is available.
 //! - No leaving or lost node is a voter if another node can replace it. A lost voter is replaced
 //!   rather than just dropped, because fewer voters tolerate fewer failures.
 //! - No node with a full disk is a shard's voter if a node with room can replace it, and no move
 //!   waits for a node that cannot receive it.
 //! - Voters are balanced by the shards' sizes and leaderships by their number, both in proportion to
-//!   the nodes' weights.
+//!   the nodes' weights. Only voters in the leader zone lead, if the group has a ready one there.
 
 mod balance;
 mod split;

@@ -62,6 +62,9 @@ pub struct Settings {
     /// Whether the cluster rebalances voters and leaderships automatically.
     #[serde(skip_serializing_if = "is_true")]
     pub rebalance: bool,
+    /// The zone whose voters should lead their groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_zone: Option<String>,
     /// The size above which a shard is split. Zero turns off all automatic splits.
     #[serde(skip_serializing_if = "is_default_shard_split_bytes")]
     pub shard_split_bytes: u64,
@@ -115,6 +118,7 @@ impl Default for Settings {
             message_retention: Duration::ZERO,
             storage_quota_bytes: 2 << 30,
             rebalance: true,
+            leader_zone: None,
             shard_split_bytes: 4 << 30,
             upgrade_automatic: true,
             user_search: false,
@@ -124,7 +128,7 @@ impl Default for Settings {
 }
 
 /// One setting with its new value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Setting {
     /// See [`Settings::access_token_ttl`]; 10 seconds to 1 day.
@@ -161,6 +165,8 @@ pub enum Setting {
     StartEncryption(Policy),
     /// See [`Settings::push_content`].
     PushContent(bool),
+    /// See [`Settings::leader_zone`].
+    LeaderZone(Option<String>),
 }
 
 impl Setting {
@@ -184,6 +190,7 @@ impl Setting {
             Setting::UpgradeAutomatic(_) => "upgrade_automatic",
             Setting::UserSearch(_) => "user_search",
             Setting::PushContent(_) => "push_content",
+            Setting::LeaderZone(_) => "leader_zone",
         }
     }
 
@@ -221,6 +228,7 @@ impl Setting {
             Setting::StartDirect(who) => *who != Policy::Nobody,
             Setting::StartEncryption(who) => matches!(who, Policy::Anyone | Policy::Nobody),
             Setting::StorageQuotaBytes(bytes) => *bytes >= 1,
+            Setting::LeaderZone(zone) => zone.as_deref().is_none_or(crate::is_valid_name),
             Setting::ShardSplitBytes(bytes) => *bytes == 0 || *bytes >= SHARD_SPLIT_BYTES_MIN,
             Setting::OpenRegistration(_)
             | Setting::Rebalance(_)
@@ -259,6 +267,7 @@ impl fmt::Display for Setting {
             | Setting::UserSearch(on)
             | Setting::PushContent(on)
             | Setting::UpgradeAutomatic(on) => write!(out, "{on}"),
+            Setting::LeaderZone(zone) => out.write_str(zone.as_deref().unwrap_or_default()),
         }
     }
 }
@@ -294,6 +303,7 @@ impl Settings {
             Setting::UpgradeAutomatic(on) => self.upgrade_automatic = on,
             Setting::UserSearch(on) => self.user_search = on,
             Setting::PushContent(on) => self.push_content = on,
+            Setting::LeaderZone(zone) => self.leader_zone = zone,
         }
     }
 }

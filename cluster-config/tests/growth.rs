@@ -77,7 +77,7 @@ fn shards_that_an_operator_has_chosen_are_kept() {
     let grown = join(bootstrap(&uniform_nodes(3), 3, 3), 1);
     for setting in [Setting::Rebalance(false), Setting::ShardSplitBytes(0)] {
         let mut config = grown.clone();
-        run(&mut config, &Command::ChangeSetting(setting));
+        run(&mut config, &Command::ChangeSetting(setting.clone()));
         assert_eq!(settle(&config).shards.len(), 3, "{setting:?}");
     }
     assert_eq!(settle(&join(bootstrap(&uniform_nodes(1), 1, 3), 2)).shards.len(), 1);

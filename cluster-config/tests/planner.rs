@@ -208,6 +208,8 @@ pub(crate) fn check_converged(config: &ClusterConfig) -> Result<(), TestCaseErro
     let ready = |id: &NodeId| config.nodes[id].state == NodeState::Ready;
     let zone = |id: &NodeId| config.nodes[id].zone.clone();
     let some_ready = config.nodes.keys().any(ready);
+    let majorities = config.zone_majorities();
+    prop_assert!(majorities.values().all(|it| !it.is_avoidable), "{:?}", majorities);
     for group in config.groups() {
         let voters = config.replicas(group);
         prop_assert!(voters.len() % 2 == 1 || !some_ready, "{}: {:?}", group, voters);
@@ -429,4 +431,38 @@ proptest! {
             prop_assert!(after.groups_of(*id).iter().all(|it| config.groups_of(*id).contains(it)));
         }
     }
+}
+
+fn nodes_in_zones(zones: &str) -> BTreeMap<NodeId, Node> {
+    let in_zone = |zone: char| node(Some(zone.to_string()), 1, NodeState::Ready);
+    (1..).map(NodeId).zip(zones.chars().map(in_zone)).collect()
+}
+
+#[test]
+fn group_has_fewer_voters_if_more_would_give_a_zone_the_majority() {
+    for (zones, voters, majority) in
+        [("aaabc", 3, None), ("aabbc", 5, None), ("aaaabcd", 5, None), ("aaabb", 5, Some("a"))]
+    {
+        let (config, _) = converge(bootstrap(&nodes_in_zones(zones), 3, 5));
+        assert!(config.groups().all(|group| config.replicas(group).len() == voters), "{zones}");
+        let majorities = config.zone_majorities();
+        assert_eq!(majorities.keys().next().copied(), majority, "{zones}");
+        assert!(majorities.values().all(|it| !it.is_avoidable && it.groups.len() == 4), "{zones}");
+    }
+    let unplanned = bootstrap(&nodes_in_zones("aaabc"), 3, 3);
+    let majority = &unplanned.zone_majorities()["a"];
+    assert!(majority.is_avoidable && majority.groups == [GroupId::META]);
+}
+
+#[test]
+fn only_the_leader_zone_leads_while_it_has_a_ready_voter() {
+    let mut config = bootstrap(&nodes_in_zones("baa"), 4, 3);
+    config.settings.change(Setting::LeaderZone(Some("a".to_owned())));
+    let (mut config, _) = converge(config);
+    assert_eq!([1, 2, 3].map(|id| leader_count(&config.shards, NodeId(id))), [0, 2, 2]);
+    assert_ne!(config.voters[0], NodeId(1), "the metadata group too");
+    for id in [2, 3] {
+        config.nodes.get_mut(&NodeId(id)).expect("present").state = NodeState::Draining;
+    }
+    assert_eq!(leader_count(&converge(config).0.shards, NodeId(1)), 4);
 }

@@ -48,7 +48,7 @@ pub use embedded::{
     ClientGateway, EmbeddedNode, Environment, GroupSummary, HttpEnvironment, NodeView,
 };
 pub use node_handle::InboxConfig;
-pub use run::{Error, run, run_reloadable};
+pub use run::{Error, check_config, run, run_reloadable};
 pub use runtime::blocking::run_blocking_work_inline;
 pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};
 pub use runtime::disk::open_stopped_tables;

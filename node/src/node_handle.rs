@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_types::cluster::{
-    ConnectionDirection, PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus,
+    ConnectionDirection, PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus, ZoneMajority,
 };
 use backup::BackupService;
 use cluster_config::{ClusterConfig, NodeState};
@@ -113,6 +113,8 @@ pub(crate) struct NodeHandle {
     pub(crate) remote_reports: RemoteReports,
     /// Whether this node's groups have caught up since it started.
     pub(crate) caught_up: Arc<AtomicBool>,
+    /// Whether a starting node need not wait for the nodes that it does not reach.
+    pub(crate) excuses_missing_peers: Arc<AtomicBool>,
 }
 
 /// When conversation lists rely on their summaries (decision 0096). Only the simulator changes it.
@@ -179,6 +181,7 @@ impl NodeHandle {
             round_trips: RoundTrips::default(),
             remote_reports: RemoteReports::default(),
             caught_up: Arc::default(),
+            excuses_missing_peers: Arc::default(),
         }
     }
 }
@@ -231,6 +234,38 @@ impl AdminBackend for NodeHandle {
         &self.caught_up
     }
 
+    fn startup_obstacles(&self) -> Vec<String> {
+        let Some(config) = self.cluster_config() else { return Vec::new() };
+        let own_address = config.nodes.get(&self.id).map(|node| &node.addresses.peer);
+        let waits_for_peers =
+            self.has_reachable_peer() && !self.excuses_missing_peers.load(Ordering::Relaxed);
+        let is_missing = |id: NodeId| id != self.id && !self.peers.is_alive(id.0);
+        // A group without a quorum cannot change its voters, so there is nothing to wait for.
+        let can_move = |group: GroupId| {
+            let voters = config.replicas(group);
+            voters.iter().filter(|voter| !is_missing(**voter)).count() * 2 > voters.len()
+        };
+        let obstacle = |(id, node): (&NodeId, &cluster_config::Node)| {
+            let is_replaced =
+                node.state == NodeState::Leaving && Some(&node.addresses.peer) == own_address;
+            if is_replaced && config.groups_of(*id).into_iter().any(can_move) {
+                return Some(format!("node {id}, which this node replaces, is still a voter"));
+            }
+            waits_for_peers.then(|| format!("node {id} is not connected to this node yet"))
+        };
+        config.nodes.iter().filter(|(id, _)| is_missing(**id)).filter_map(obstacle).collect()
+    }
+
+    fn zone_majorities(&self) -> Vec<ZoneMajority> {
+        let Some(config) = self.cluster_config() else { return Vec::new() };
+        let describe = |(zone, majority): (&str, cluster_config::ZoneMajority)| ZoneMajority {
+            zone: zone.to_owned(),
+            groups: majority.groups.iter().map(|group| group.0).collect(),
+            avoidable: majority.is_avoidable,
+        };
+        config.zone_majorities().into_iter().map(describe).collect()
+    }
+
     fn shards(&self) -> Vec<ShardStatus> {
         let config = self.cluster_config();
         let size_bytes = |group: GroupId| Some(config.as_ref()?.shards.get(&group)?.size.bytes);
@@ -276,6 +311,7 @@ impl AdminBackend for NodeHandle {
                 Direction::Inbound => ConnectionDirection::Inbound,
                 Direction::Outbound => ConnectionDirection::Outbound,
             }),
+            dns_failure: self.peers.dns_failure(id.0),
             silent_seconds: self.peers.silent_seconds(id.0),
             failed_move: node.failed_move.map(|group| group.0),
             draining: matches!(node.state, NodeState::Draining | NodeState::Leaving)

@@ -7,6 +7,8 @@
 //!   groups are thus led by nodes that both ends reach.
 //! * If a peer serves more groups, this node fails its readiness check and sends its clients there.
 //!   It does the same if it is cut off from the majority and so cannot know.
+//! * A starting node is not ready while a peer reaches more nodes. Those may not have found its new
+//!   address yet, and would lose their quorum if a rolling restart went on.
 //! * If no peer does better, it keeps its clients: moving them would only add load.
 //!
 //! See `docs/decisions/0080-health-is-progress.md`.
@@ -14,6 +16,7 @@
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use control::membership::{self, DRAIN_PERIOD};
@@ -39,6 +42,9 @@ const PARTITIONED_AFTER: Duration = Duration::from_millis(400);
 const SEND_AWAY_AFTER: Duration = Duration::from_secs(2);
 /// The period over which those clients are asked to move. They are not served meanwhile.
 const SEND_AWAY_PERIOD: Duration = Duration::from_secs(1);
+/// How long a starting node waits for nodes that only its peers reach. Longer than DNS answers are
+/// usually cached. After that the link counts as cut, and the node takes its share of the clients.
+const MISSING_PEER_WAIT: Duration = Duration::from_secs(120);
 
 /// What one node cannot do at the moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +115,7 @@ pub(crate) async fn monitor(
 ) {
     let mut partitioned = HeldFor::default();
     let mut obstructed = HeldFor::default();
+    let started_at = Instant::now();
     loop {
         let own = measure(&node);
         let is_fine = own.unreachable_nodes == 0 && own.unserved_groups == 0;
@@ -116,6 +123,9 @@ pub(crate) async fn monitor(
         let reaches_fewer = peers.iter().any(|peer| peer.unreachable_nodes < own.unreachable_nodes)
             && !planted::bug(planted::Bug::LeaderStaysBehindCut);
         set_partitioned(&node, partitioned.check(reaches_fewer, PARTITIONED_AFTER));
+        let is_excused =
+            !peers.is_empty() && !reaches_fewer || started_at.elapsed() >= MISSING_PEER_WAIT;
+        node.excuses_missing_peers.store(is_excused, Ordering::Relaxed);
         let obstacle = find_obstacle(&node, own, &peers);
         let is_lasting = obstructed.check(obstacle.is_some(), SEND_AWAY_AFTER);
         let obstacle = obstacle.filter(|_| is_lasting);

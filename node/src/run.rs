@@ -6,6 +6,7 @@
 //! the process exits with the reason.
 
 mod client_setup;
+mod configured;
 mod delivery_setup;
 mod error;
 mod in_memory;
@@ -13,6 +14,7 @@ mod peer_setup;
 mod shard_access;
 mod shutdown;
 
+pub use configured::check_config;
 pub use error::Error;
 
 use std::collections::BTreeMap;
@@ -36,7 +38,7 @@ use raft::{FatalError, NodeId, Raft, ThreadingMode};
 use runtime::background::BackgroundRuntime;
 use runtime::blocking::blocking;
 use runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
-use runtime::config::{Config, PushConfig, StorageConfig};
+use runtime::config::{Config, StorageConfig};
 use runtime::descriptors::DescriptorBudget;
 use runtime::outgoing::OutgoingHttp;
 use runtime::reload::ConfigReloader;
@@ -53,10 +55,9 @@ use store::tables::Tables;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use transport::outgoing;
 use transport::peer::NodeRejection;
 use workers::feed::FeedListener;
-use workers::push::{ApnsClient, FcmClient, PushServices};
+use workers::push::PushServices;
 
 use self::client_setup::Frontend;
 use self::shard_access::ShardAccess;
@@ -111,8 +112,8 @@ async fn run_once(
     let descriptors = DescriptorBudget::claim();
     identity::rejoin::resume_rejoin(&config).await?;
     let known_peers = identity::load_into_config(&mut config)?;
-    let outgoing_http = Arc::new(build_outgoing_http(&config.push).await?);
-    let push_services = Arc::new(load_push_services(&config.push).await?);
+    let outgoing_http = Arc::new(configured::build_outgoing_http(&config.push).await?);
+    let push_services = Arc::new(configured::load_push_services(&config.push).await?);
     let tables_were_suspect = disk::are_tables_suspect(&config.data);
     let (opened, known_peers) = identity::rejoin::open_or_rejoin(&mut config, known_peers).await?;
     upgrade::check_stored_level(&*opened.tables)?;
@@ -226,37 +227,6 @@ fn stored_cluster_config(tables: &dyn Tables) -> Result<Option<ClusterConfig>, E
         FatalError::new(format!("cannot decode the stored cluster config: {error}"))
     })?;
     Ok(Some(cluster))
-}
-
-/// Builds the HTTP client for push notifications, webhooks and hooks.
-async fn build_outgoing_http(push: &PushConfig) -> Result<outgoing::Client, Error> {
-    let ca_certificates = match &push.ca_file {
-        Some(path) => Some(read_file(path).await?),
-        None => None,
-    };
-    let PushConfig { allow_plain, allow_private, .. } = *push;
-    Ok(outgoing::Client::new(&outgoing::Config {
-        ca_pem: ca_certificates,
-        allow_plain,
-        allow_private,
-    })?)
-}
-
-/// Loads the keys of the configured APNs and FCM services.
-async fn load_push_services(push: &PushConfig) -> Result<PushServices, Error> {
-    let mut services = PushServices::default();
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    if let Some(config) = &push.apns {
-        let apns =
-            ApnsClient::new(config, &text(read_file(&config.key).await?)).map_err(Error::Config)?;
-        services.apns = Some(apns);
-    }
-    if let Some(config) = &push.fcm {
-        let fcm = FcmClient::new(config, &text(read_file(&config.account).await?))
-            .map_err(Error::Config)?;
-        services.fcm = Some(fcm);
-    }
-    Ok(services)
 }
 
 fn raft_config(config: &Config) -> raft::Config {
@@ -451,7 +421,12 @@ impl RunningNode {
             .spawn_finite("announcement", announce_ready(meta.clone(), id, self.stop.clone()));
         if let Some(addresses) = identity::current(&self.config, Some(&*cluster), &self.known_peers)
         {
-            let task = peer_setup::announce_addresses(meta.clone(), id, addresses);
+            let task = peer_setup::announce(
+                meta.clone(),
+                id,
+                addresses,
+                self.config.advertise.zone.clone(),
+            );
             self.tasks.spawn_finite("address announcement", self.tasks.until_stopped(task));
         }
         self.start_replica_comparison();

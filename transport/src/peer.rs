@@ -30,6 +30,7 @@ mod incarnation;
 mod limits;
 mod partition;
 mod registry;
+mod resolver;
 mod service;
 
 pub use detector::Direction;

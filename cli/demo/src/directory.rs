@@ -162,10 +162,14 @@ impl DemoDir {
                 .iter()
                 .any(|known| known.path == key && known.default.as_deref() == Some(value))
         };
-        let settings = node::config::origins(&file, &layout.dir).unwrap_or_default();
+        let settings =
+            node::config::origins(&file, &layout.dir, &Default::default()).unwrap_or_default();
         settings
             .into_iter()
-            .filter(|setting| setting.from_file && !is_default(&setting.path, &setting.value))
+            .filter(|setting| {
+                setting.origin == node::config::Origin::File
+                    && !is_default(&setting.path, &setting.value)
+            })
             .filter(|setting| !PER_CLUSTER.iter().any(|key| setting.path.starts_with(key)))
             .map(|setting| format!("{} = {}", setting.path, setting.value))
             .collect()
@@ -424,7 +428,7 @@ mod tests {
             DemoDir::open(Some(&data), PORT_BASE, 3, None, true).expect("the lock is released");
         assert_eq!((again.state.runs, &again.state.people), (2, &people));
         again.close();
-        let moved = DemoDir::open(Some(&data), PORT_BASE + 100, 3, None, true)
+        let moved = DemoDir::open(Some(&data), PORT_BASE + 280, 3, None, true)
             .map(|_| ())
             .expect_err("the port base differs");
         assert!(moved.message.contains("--port-base 28400"), "{moved}");

@@ -57,9 +57,11 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
         }
     }
     let describe = |mut node: ClusterNode| {
-        mark_unreachable(&mut node);
         let report = reports.reports.iter().find(|report| report.node == node.node);
+        let not_ready_reasons = report.map(|report| report.not_ready.as_slice());
+        correct_state(&mut node, not_ready_reasons.unwrap_or_default());
         ListedNode {
+            not_ready_reasons,
             version: report.map(|report| report.version.as_str()),
             uptime_seconds: report.map(|report| report.uptime_seconds),
             disk_free_bytes: report.and_then(|report| report.disk.free_bytes),
@@ -85,6 +87,7 @@ struct NodeList<'a> {
 struct ListedNode<'a> {
     #[serde(flatten)]
     node: ClusterNode,
+    not_ready_reasons: Option<&'a [String]>,
     version: Option<&'a str>,
     uptime_seconds: Option<u64>,
     disk_free_bytes: Option<u64>,
@@ -112,14 +115,20 @@ fn print_nodes(list: &NodeList<'_>) {
     for ListedNode { node, .. } in list.nodes.iter().filter(|listed| !listed.node.alive) {
         outln!("{}", status::describe_down_node(node.node, node.silent_seconds));
     }
+    for listed in list.nodes.iter().filter(|it| it.node.state == ClusterNodeState::NotReady) {
+        let reasons = listed.not_ready_reasons.unwrap_or_default().join("; ");
+        outln!("node {} is not ready: {reasons}", listed.node.node);
+    }
 }
 
-/// The replicated state of a dead node stays `ready` until `repair_after` has passed. Operators
-/// are shown `unreachable` instead.
-fn mark_unreachable(node: &mut ClusterNode) {
-    if node.state == ClusterNodeState::Ready && !node.alive {
-        node.state = ClusterNodeState::Unreachable;
-    }
+/// The replicated state of a node stays `ready` while its `/readyz` fails, and for `repair_after` after it
+/// has died. Operators are shown what it is now.
+fn correct_state(node: &mut ClusterNode, not_ready_reasons: &[String]) {
+    node.state = match node.state {
+        ClusterNodeState::Ready if !node.alive => ClusterNodeState::Unreachable,
+        ClusterNodeState::Ready if !not_ready_reasons.is_empty() => ClusterNodeState::NotReady,
+        state => state,
+    };
 }
 
 /// The output of `synod node show`. The optional fields are known only to the node itself, and are
@@ -139,7 +148,6 @@ struct NodeDetails<'a> {
 pub(crate) async fn show_node(args: ShowNodeArgs) -> CommandResult {
     let ShowNodeArgs { admin, node: id } = args;
     let mut info = admin_client(&admin)?.node(id).await?;
-    mark_unreachable(&mut info.node);
     let mut nodes = NodeClients::from_args(&admin)?;
     let replies = nodes.statuses_with_metrics().await?;
     let own = replies.iter().find_map(|((address, status), metrics)| {
@@ -150,6 +158,7 @@ pub(crate) async fn show_node(args: ShowNodeArgs) -> CommandResult {
         Some((address, ..)) => nodes.request(address, AdminClient::readiness).await.ok(),
         None => None,
     };
+    correct_state(&mut info.node, ready.as_ref().map_or(&[], |ready| &ready.reasons));
     let metrics = Scrape::parse(own.map_or("", |(_, _, metrics)| metrics));
     let details = NodeDetails {
         info,

@@ -25,7 +25,9 @@ pub(crate) async fn run(args: SettingsCommand) -> CommandResult {
                 let invalid =
                     || Failure::usage(format!("invalid setting `{change}`: expected NAME=VALUE"));
                 let (name, value) = change.split_once('=').ok_or_else(invalid)?;
-                let value = proto::json::from_str(value).unwrap_or_else(|_| value.into());
+                // The name of a zone may look like a number.
+                let parsed = proto::json::from_str(value).ok().filter(|_| name != "leader_zone");
+                let value = parsed.unwrap_or_else(|| value.into());
                 request.by_name.insert(name.to_owned(), proto::json::AnyValue(value));
             }
             print_response(

@@ -458,7 +458,7 @@ impl ClusterStatus {
             .map(|(index, (address, result))| (self.address_kind(index), address, result))
             .map(|(kind, address, result)| match result {
                 Ok(status) => json!({
-                    kind: address, "up": true, "node": status.node,
+                    kind: address, "up": true, "node": status.node, "notReady": status.not_ready,
                     "connections": status.connections, "leads": status.led_group_count(),
                     "shards": status.shards, "peers": status.nodes, "version": status.version,
                     "uptimeSeconds": status.uptime_seconds, "diskFreeBytes": status.disk.free_bytes,
@@ -504,7 +504,7 @@ pub(crate) async fn health(args: OperationsArgs) -> CommandResult {
     let cluster = query(&args).await?;
     let health = cluster.health();
     let reasons = cluster.reasons();
-    let warnings = Vec::from_iter(cluster.backup_warning());
+    let warnings = cluster.warnings();
     if args.admin.json {
         let reasons: Vec<Value> = reasons
             .iter()
@@ -588,7 +588,11 @@ fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
             failed.push(address.to_string());
             continue;
         };
-        let state = if reports(node.node).any(|node| node.draining) { "drained" } else { "up" };
+        let state = match node.not_ready.is_empty() {
+            _ if reports(node.node).any(|node| node.draining) => "drained",
+            true => "up",
+            false => "notReady",
+        };
         let leads = node.led_group_count();
         let groups = node.shards.len();
         let mut row = row![node.node, state, leads, groups, node.connections, address];
@@ -665,6 +669,7 @@ pub(crate) fn format_lag(lag: impl IntoIterator<Item = (u64, u64)>) -> String {
 mod tests {
     use api_types::cluster::{
         ConnectionDirection, DiskStatus, PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus,
+        ZoneMajority,
     };
 
     use super::*;
@@ -742,6 +747,36 @@ mod tests {
         assert_eq!(with(3, 600).health(), Health::Degraded, "the leader has a near quorum");
         assert_eq!(with(1, 600).health(), Health::Unhealthy);
         assert!(with(1, 600).reasons()[0].0.contains("from node 1 to node 3 is 600 ms"));
+    }
+
+    #[test]
+    fn failed_lookup_is_reported_as_dns_and_not_as_a_blocked_port() {
+        let cluster = three_nodes(|from, to| match (from, to) {
+            (1, 2) => PeerStatus {
+                blocked: Some(ConnectionDirection::Outbound),
+                dns_failure: Some("n2:7401: no answer".to_owned()),
+                ..PeerStatus::default()
+            },
+            (2, 1) => {
+                PeerStatus { blocked: Some(ConnectionDirection::Inbound), ..PeerStatus::default() }
+            }
+            _ => PeerStatus::default(),
+        });
+        let reasons = Vec::from_iter(cluster.reasons().into_iter().map(|(reason, _)| reason));
+        assert_eq!(reasons, ["DNS lookups of node 2 fail on node 1 (n2:7401: no answer)"]);
+    }
+
+    #[test]
+    fn zone_majority_degrades_if_it_is_avoidable_and_is_otherwise_a_warning() {
+        for (avoidable, health) in [(true, Health::Degraded), (false, Health::Healthy)] {
+            let majority = ZoneMajority { zone: "a".to_owned(), groups: vec![0], avoidable };
+            let node =
+                NodeStatus { zone_majorities: vec![majority], ..node(1, &[(0, 1, Some(1))], true) };
+            let cluster = cluster_of(vec![node], false);
+            assert_eq!(cluster.health(), health);
+            let said = if avoidable { cluster.reasons() } else { cluster.warnings() };
+            assert!(said[0].0.starts_with("zone a holds a majority of the voters of group 0"));
+        }
     }
 
     #[test]

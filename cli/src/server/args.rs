@@ -39,7 +39,7 @@ pub(crate) struct StartArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Validate a node's configuration file
+    /// Validate a node's configuration file, and the keys and certificates that it names
     Check {
         /// Path to the node's configuration file
         #[arg(long, value_name = "FILE")]
@@ -59,7 +59,7 @@ pub(crate) enum ConfigCommand {
         /// Path to the node's configuration file
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Show whether each value comes from the file or is a default
+        /// Show whether each value comes from the environment or the file, or is a default
         #[arg(long)]
         origin: bool,
         /// Print the result as JSON

@@ -10,7 +10,7 @@ use common::node_config::load_config;
 use common::operations::{self, Credential};
 use common::output::print_table;
 use common::{outln, row};
-use node::config::{self, ConfigKey, ValueOrigin};
+use node::config::{self, ConfigKey, Origin, Overrides, ValueOrigin};
 use serde_json::{Value, json};
 
 use crate::admin::{AdminArgs, operator_token};
@@ -40,7 +40,8 @@ pub(crate) fn show(path: &Path, origin: bool, as_json: bool) -> CommandResult {
         Failure::new(exit_for_io_error(&error), format!("cannot read {}: {error}", path.display()))
     })?;
     let base = path.parent().unwrap_or(Path::new("."));
-    let origins = config::origins(&text, base)
+    let origins = Overrides::from_environment()
+        .and_then(|overrides| config::origins(&text, base, &overrides))
         .map_err(|reason| Failure::usage(format!("{}: {reason}", path.display())))?;
     if as_json {
         let value = |setting: &ValueOrigin| json!({ "key": setting.path, "value": setting.value, "origin": origin_label(setting) });
@@ -88,5 +89,9 @@ pub(crate) async fn reload(
 }
 
 fn origin_label(origin: &ValueOrigin) -> &'static str {
-    if origin.from_file { "file" } else { "default" }
+    match origin.origin {
+        Origin::Default => "default",
+        Origin::File => "file",
+        Origin::Environment => "environment",
+    }
 }

@@ -88,9 +88,11 @@ fn serve(args: &StartArgs, config: Config, queue: &LogQueue) -> CommandResult {
     outcome
 }
 
-/// Runs `synod config check`: validates a node's configuration file.
-pub(crate) fn check_config(path: &Path, as_json: bool) -> CommandResult {
+/// Runs `synod config check`: validates a node's configuration file and the files that it names.
+pub(crate) async fn check_config(path: &Path, as_json: bool) -> CommandResult {
     let config = load_config(path)?;
+    parse_log_filter(&config.log)?;
+    node::check_config(&config).await.map_err(|error| node_failure(&error))?;
     let cluster = &config.cluster;
     let file = path.display();
     if as_json {
@@ -139,11 +141,14 @@ pub(crate) fn load_stopped_config(path: &Path, node_key: Option<&Path>) -> Resul
     Ok(config)
 }
 
+fn parse_log_filter(log: &LogConfig) -> Result<EnvFilter, Failure> {
+    EnvFilter::try_new(&log.filter)
+        .map_err(|e| Failure::usage(format!("invalid log.filter `{}`: {e}", log.filter)))
+}
+
 /// Installs the log subscriber. Returns a callback that replaces the log filter.
 fn init_logging(log: &LogConfig, queue: LogQueue) -> Result<SetLogFilter, Failure> {
-    let filter = EnvFilter::try_new(&log.filter)
-        .map_err(|e| Failure::usage(format!("invalid log.filter `{}`: {e}", log.filter)))?;
-    let (filter, handle) = tracing_subscriber::reload::Layer::new(filter);
+    let (filter, handle) = tracing_subscriber::reload::Layer::new(parse_log_filter(log)?);
     let layer = fmt::layer().with_writer(move || queue.clone());
     let layer = if log.json {
         layer.json().boxed()

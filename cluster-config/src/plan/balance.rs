@@ -120,11 +120,12 @@ pub(super) fn assign_leaders(
         let leader = config.target_voters(*group).first().copied();
         let shard = &config.shards[group];
         let pinned = shard.moving.is_some() || shard.is_pinned();
-        let candidates: BTreeSet<NodeId> = to
-            .iter()
-            .copied()
-            .filter(|id| ready.contains_key(id) && (!pinned || leader == Some(*id)))
-            .collect();
+        let candidates = match pinned {
+            true => {
+                leader.into_iter().filter(|id| to.contains(id) && ready.contains_key(id)).collect()
+            }
+            false => eligible_leaders(config, to),
+        };
         if !candidates.is_empty() {
             groups.push(*group);
             current.push(leader.filter(|leader| candidates.contains(leader)));
@@ -138,7 +139,7 @@ pub(super) fn assign_leaders(
         .map(|(group, to)| {
             let before = config.target_voters(*group);
             let leader =
-                leaders.get(group).copied().or_else(|| fallback_leader(&ready, before, to));
+                leaders.get(group).copied().or_else(|| fallback_leader(config, before, to));
             (*group, order_voters(before, to, leader))
         })
         .collect()
@@ -147,13 +148,26 @@ pub(super) fn assign_leaders(
 /// Chooses the leader of a group that is not balanced: the metadata group, or a shard with no
 /// eligible ready voter.
 fn fallback_leader(
-    ready: &BTreeMap<NodeId, &Node>,
+    config: &ClusterConfig,
     before: &[NodeId],
     to: &BTreeSet<NodeId>,
 ) -> Option<NodeId> {
     let current = before.first().filter(|leader| to.contains(leader)).copied();
-    let is_ready = |id: &NodeId| ready.contains_key(id);
-    current.filter(is_ready).or_else(|| to.iter().copied().find(is_ready)).or(current)
+    let eligible = eligible_leaders(config, to);
+    current.filter(|id| eligible.contains(id)).or(eligible.first().copied()).or(current)
+}
+
+/// Returns the ready `voters` in the leader zone, or all ready ones if none is there.
+fn eligible_leaders(config: &ClusterConfig, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let is_ready =
+        |id: &NodeId| config.nodes.get(id).is_some_and(|it| it.state == NodeState::Ready);
+    let zone = &config.settings.leader_zone;
+    let (inside, outside): (BTreeSet<NodeId>, _) = voters
+        .iter()
+        .copied()
+        .filter(is_ready)
+        .partition(|id| zone.is_some() && config.nodes[id].zone == *zone);
+    if inside.is_empty() { outside } else { inside }
 }
 
 /// Orders voters: the leader, then the existing voters in their previous order, then the new ones.

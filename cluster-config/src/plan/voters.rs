@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::to_set;
 use crate::size::{TOLERANCE_DIVISOR, small_shard_bytes};
+use crate::zones::can_avoid_zone_majority;
 use crate::{Capacity, ClusterConfig, GroupId, Node, NodeId, NodeState};
 
 /// The load of one replica of a small shard. A larger shard has more, in proportion to its size.
@@ -122,7 +123,8 @@ impl<'a> NodeLoads<'a> {
 
     /// Returns the desired number of voters: an odd number, and 1 with fewer than three nodes.
     /// Joining nodes and lost current voters count, since they may be available soon, but the
-    /// result never exceeds the current voters plus the candidates.
+    /// result never exceeds the current voters plus the candidates. It is lowered if that keeps every
+    /// zone from holding a majority.
     fn desired_count(&self, current: &BTreeSet<NodeId>, max: u32) -> usize {
         let counts = |id: &&NodeId| {
             self.may_stay(**id) || self.state(**id) == Some(NodeState::Lost) && current.contains(id)
@@ -130,7 +132,13 @@ impl<'a> NodeLoads<'a> {
         let nodes = self.nodes.keys().filter(counts).count();
         let others = self.candidates().filter(|id| !current.contains(id)).count();
         let count = round_down_to_odd(nodes.min(max as usize));
-        round_down_to_odd(count.min(current.len() + others))
+        let count = round_down_to_odd(count.min(current.len() + others));
+        let eligible = || {
+            let others = self.candidates().filter(|id| !current.contains(id));
+            current.iter().filter(counts).copied().chain(others).map(|id| &self.nodes[&id])
+        };
+        let mut odd_counts = (3..=count).rev().step_by(2);
+        odd_counts.find(|count| can_avoid_zone_majority(eligible(), *count)).unwrap_or(count)
     }
 
     /// Returns the desired voters of a group with the given current voters.

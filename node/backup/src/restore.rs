@@ -202,7 +202,9 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
         admission: AdmissionState::default(),
         at_ms: plan.bootstrap_at_ms(),
     };
-    let storage = config::StorageConfig::default();
+    // It may share its memory limit with a running node.
+    let block_cache_bytes = Some((runtime::memory::limit_bytes() / 256).clamp(1 << 20, 16 << 20));
+    let storage = config::StorageConfig { block_cache_bytes, ..Default::default() };
     let dir = scratch.join(format!("synod-verify-{}", std::process::id()));
     let home = DataDir {
         path: &dir,

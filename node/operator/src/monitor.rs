@@ -89,7 +89,7 @@ async fn log_quorum(monitor: &Monitor) {
             return;
         }
         // A node catches up whether or not anything probes its readiness.
-        has_caught_up(&*monitor.node);
+        let is_starting = !has_caught_up(&*monitor.node);
         let unreachable: BTreeSet<u64> =
             monitor.peer_ids().into_iter().filter(|peer| !monitor.peers.is_alive(*peer)).collect();
         unreachable_checks.retain(|peer, _| unreachable.contains(peer));
@@ -120,6 +120,9 @@ async fn log_quorum(monitor: &Monitor) {
         if failed_checks == CHECKS_BEFORE_LOGGING && is_announced {
             // The whole cluster may be stopping. If this node stays, the reminder is an error.
             tracing::warn!(affected, stopped = ?unreachable, "quorum lost: other nodes were stopped");
+        } else if failed_checks == CHECKS_BEFORE_LOGGING && is_starting {
+            // Its peers may not have found its new address yet. The reminder is an error here too.
+            tracing::warn!(affected, ?unreachable, "waiting for a quorum before becoming ready");
         } else if failed_checks % CHECKS_BETWEEN_REMINDERS == CHECKS_BEFORE_LOGGING {
             tracing::error!(
                 affected,

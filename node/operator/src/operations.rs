@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use api_types::cluster::{
     DiskStatus, NodeReadiness, NodeStatus, OperationsError, Partition, PeerStatus,
-    RemoteShardStatus, ShardStatus,
+    RemoteShardStatus, ShardStatus, ZoneMajority,
 };
 use axum::extract::{Json, Query, State};
 use axum::http::{StatusCode, header};
@@ -99,6 +99,14 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn remote_shards(&self) -> Vec<RemoteShardStatus>;
     /// Returns the flag that `has_caught_up` sets.
     fn caught_up_flag(&self) -> &AtomicBool;
+    /// Says why no other node may stop yet, although this node's groups have leaders.
+    fn startup_obstacles(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Returns the zones that the cluster cannot lose.
+    fn zone_majorities(&self) -> Vec<ZoneMajority> {
+        Vec::new()
+    }
     /// Returns how many shards have a single voter although they should have more, and the command
     /// that the operator should run next.
     fn single_voters(&self) -> (usize, String) {
@@ -289,7 +297,7 @@ fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) 
     reasons.extend(match required {
         Some(RequiredShards::All) => group_problems(&expected, &shards, |_| true),
         None if has_caught_up(node) => group_problems(&[META_GROUP].into(), &shards, |_| true),
-        None => group_problems(&expected, &shards, can_elect_or_is_meta),
+        None => startup_problems(node, &expected),
     });
     let is_meta_led = |shard: &&ShardStatus| shard.group == META_GROUP && shard.leader.is_some();
     if shards.iter().find(is_meta_led).is_some_and(|meta| !meta.quorum) {
@@ -303,16 +311,23 @@ fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) 
 }
 
 /// Returns whether, at some time since the node started, each of its groups had applied an entry
-/// and knew a leader if one could be elected. A rolling restart must not go on before that.
+/// and knew a leader if one could be elected, and it had no [obstacle](AdminBackend::startup_obstacles).
+/// A rolling restart must not go on before that.
 pub(crate) fn has_caught_up(node: &dyn AdminBackend) -> bool {
     let flag = node.caught_up_flag();
     if !flag.load(Ordering::Relaxed)
         && let Some(expected) = node.expected_groups()
-        && group_problems(&expected, &node.shards(), can_elect_or_is_meta).is_empty()
+        && startup_problems(node, &expected).is_empty()
     {
         flag.store(true, Ordering::Relaxed);
     }
     flag.load(Ordering::Relaxed)
+}
+
+fn startup_problems(node: &dyn AdminBackend, expected: &BTreeSet<u32>) -> Vec<String> {
+    let mut problems = group_problems(expected, &node.shards(), can_elect_or_is_meta);
+    problems.extend(node.startup_obstacles());
+    problems
 }
 
 /// Returns whether a starting node waits for the leader of `shard`.
@@ -376,6 +391,8 @@ pub fn node_status(node: &dyn AdminBackend) -> NodeStatus {
         },
         cannot_serve: node.cannot_serve(),
         backups: node.backups().map(|backups| backups.status()).unwrap_or_default(),
+        not_ready: not_ready_reasons(node, None),
+        zone_majorities: node.zone_majorities(),
     }
 }
 

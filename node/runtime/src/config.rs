@@ -21,6 +21,7 @@ mod acme;
 mod auth;
 mod backup;
 mod cluster;
+mod environment;
 mod identity_paths;
 mod limits;
 mod objects;
@@ -33,6 +34,7 @@ pub use acme::AcmeConfig;
 pub use auth::{AuthConfig, IssuerConfig};
 pub use backup::BackupConfig;
 pub use cluster::{BootstrapConfig, InitialNode};
+pub use environment::Overrides;
 pub use identity_paths::IdentityPaths;
 pub use limits::{LimitsConfig, RateLimit, RequestRateLimits};
 pub use objects::ObjectStoreConfig;
@@ -40,7 +42,7 @@ pub use objects::{Provider, parse_store_url};
 pub use push::SupportedTargets;
 pub use push::{ApnsConfig, FcmConfig, PushConfig};
 pub(crate) use reference::changed_keys;
-pub use reference::{ConfigKey, ValueOrigin, default_file, keys, origins, schema};
+pub use reference::{ConfigKey, Origin, ValueOrigin, default_file, keys, origins, schema};
 pub use telemetry::TelemetryConfig;
 
 /// A node's configuration file. Every key is optional, and relative paths are resolved against the
@@ -213,8 +215,8 @@ pub struct AdvertiseConfig {
     /// The `host:port` at which operators reach this node's operations port. Defaults to
     /// `listen.operations`, with an IP address of this machine in place of a wildcard address.
     pub operations: Option<String>,
-    /// This node's failure domain, such as a rack or an availability zone. The voters of a shard
-    /// are spread across zones. If unset, the node is in no zone.
+    /// This node's failure domain, such as a rack or an availability zone. The voters of each Raft
+    /// group are spread across zones. If unset, a new node is in no zone, and a member stays in its own.
     pub zone: Option<String>,
     /// This node's capacity relative to the other nodes (at least 1). A node with a higher weight
     /// is a voter in proportionally more shards.
@@ -278,7 +280,8 @@ pub struct StorageConfig {
     /// MiB/s). The default is 64 MiB/s, about half of a gigabit link.
     pub snapshot_bytes_per_s: u64,
     /// Size of the storage engine's cache of table blocks, in bytes (at least 1 MiB). If unset,
-    /// 1/32 of the memory of the machine or its cgroup, within 16 to 64 MiB.
+    /// 1/32 of the memory of the machine or its cgroup, within 16 to 64 MiB. The write buffer is at
+    /// most four times as large.
     pub block_cache_bytes: Option<u64>,
     /// Approximate size of the cache of decoded conversations and users, which all shards share, in
     /// bytes (at least 1 MiB). If unset, 1/16 of the memory of the machine or its cgroup, within 32
@@ -508,8 +511,8 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Reads and validates the file at `path`. Relative paths in it are resolved against its
-    /// directory.
+    /// Reads the file at `path`, applies this process's [`Overrides`], and validates the result.
+    /// Relative paths are resolved against the file's directory.
     ///
     /// # Errors
     /// If the file cannot be read or parsed, or has an unknown key or an invalid value.
@@ -517,7 +520,8 @@ impl Config {
         let text = std::fs::read_to_string(path)
             .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
         let base = path.parent().unwrap_or(Path::new("."));
-        Self::parse(&text, base)
+        Overrides::from_environment()
+            .and_then(|overrides| Self::parse_with(&text, base, &overrides))
             .map_err(|problem| ConfigError::Invalid { path: path.to_owned(), problem })
     }
 
@@ -526,8 +530,23 @@ impl Config {
     /// # Errors
     /// A message that says what is wrong and how to fix it.
     pub fn parse(text: &str, base: &Path) -> Result<Self, String> {
-        let mut config: Self =
-            toml::from_str(text).map_err(|error| suggest::format_error(&error))?;
+        Self::parse_with(text, base, &Overrides::default())
+    }
+
+    fn parse_with(text: &str, base: &Path, overrides: &Overrides) -> Result<Self, String> {
+        // Only an error from the text itself has a line number.
+        let from_file = toml::from_str::<Self>(text).map_err(|error| suggest::format_error(&error));
+        let mut config = match text.parse::<toml::Table>() {
+            Ok(mut merged) if !overrides.is_empty() => {
+                overrides.apply(&mut merged);
+                merged.try_into().map_err(|error: toml::de::Error| {
+                    let merged =
+                        format!("with {}: {}", overrides.names(), error.to_string().trim_end());
+                    from_file.err().filter(|it| it.contains(error.message())).unwrap_or(merged)
+                })?
+            }
+            _ => from_file?,
+        };
         config.resolve_paths(base);
         config.validate()?;
         Ok(config)
@@ -589,6 +608,17 @@ impl Config {
                  lower case"
             ),
         )?;
+        require(
+            self.advertise.zone.as_deref().is_none_or(cluster_config::is_valid_name),
+            "advertise.zone: must be a short name without control characters",
+        )?;
+        let AdvertiseConfig { client, peer, operations, .. } = &self.advertise;
+        for (key, address) in [("client", client), ("peer", peer), ("operations", operations)] {
+            require(
+                address.as_deref().is_none_or(cluster_config::is_valid_address),
+                format_args!("advertise.{key}: must be `host:port`"),
+            )?;
+        }
         require(self.advertise.weight >= 1, "advertise.weight: must be at least 1")?;
         require(
             (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.storage.segment_bytes),

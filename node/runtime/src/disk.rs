@@ -219,8 +219,11 @@ fn open_node_tables(
     cipher: &Arc<DataCipher>,
 ) -> Result<Arc<dyn Tables>, StoreError> {
     let cache_bytes = data_dir.storage.block_cache_size(super::memory::limit_bytes());
-    let options =
-        TablesOptions { cache_bytes, ..tables_options(data_dir.node, Arc::clone(cipher)) };
+    let mut options = tables_options(data_dir.node, Arc::clone(cipher));
+    options.cache_bytes = cache_bytes;
+    // Only a cache below its default size limits the write buffer.
+    let buffer_bytes_max = usize::try_from(cache_bytes.saturating_mul(4)).unwrap_or(usize::MAX);
+    options.write_buffer_bytes = options.write_buffer_bytes.min(buffer_bytes_max);
     open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
 }
 

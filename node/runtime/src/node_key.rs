@@ -39,6 +39,15 @@ pub fn is_missing(config: &Config) -> bool {
     is_absent && config.data.join(DATA_KEYS).exists()
 }
 
+/// Checks the node key's file, if it exists. A service manager may provide it only while the node runs.
+///
+/// # Errors
+/// If it cannot be read, or is no key.
+pub fn check(config: &Config) -> Result<(), StoreError> {
+    let file = path(&config.data, &config.storage);
+    if file.exists() { NodeKey::load(&file).map(drop) } else { Ok(()) }
+}
+
 /// Whether `file` is below `directory` after resolving symbolic links. Neither has to exist.
 #[must_use]
 pub fn is_inside(file: &Path, directory: &Path) -> bool {

@@ -9,7 +9,7 @@ use assets::AssetService;
 use assets::objects::ObjectStoreClient;
 use auth::api_keys::ApiKeys;
 use auth::authenticator::Authenticator;
-use auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
+use auth::issuers::Issuers;
 use auth::passwords::PasswordService;
 use auth::rate_limits::RateLimits;
 use auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
@@ -30,16 +30,15 @@ use shard::meta::cluster_view::ClusterView;
 use shard::meta::config_watch::ClusterConfigWatch;
 use shard::read::history::HistoryReader;
 use tokio::sync::watch;
+use transport::BrowserIdentity;
 use transport::client_listener::{self, Limits};
-use transport::outgoing;
-use transport::{BrowserIdentity, ServerIdentity};
 use workers::cleanup::CleanupWorker;
 use workers::feed::{EventFeed, FeedTrimmer, WebhookSender};
 use workers::push::{self, Pusher, VapidKeySource};
 use workers::retention;
 
 use super::shard_access::ShardAccess;
-use super::{Error, RunningNode, read_file};
+use super::{Error, RunningNode, configured};
 use crate::progress;
 use crate::revocation::disconnect_users_of_unreachable_shards;
 use crate::systemd::SystemdNotifier;
@@ -65,8 +64,9 @@ impl RunningNode {
         let stop = self.stop.clone();
         let vapid_task = push::ensure_vapid_key(self.node.raft.clone(), config_rx, stop);
         self.tasks.spawn_finite("VAPID key", vapid_task);
-        let issuers = self.load_issuers().await?;
-        let objects = self.open_object_store().await?;
+        let issuers = configured::load_issuers(&self.config.auth).await?;
+        self.tasks.spawn_finite("issuer keys", issuers.clone().refresh_keys(self.stop.clone()));
+        let objects = configured::open_object_store(&self.config).await?;
         let (api_state, sessions) = self.build_frontend(&access, &meta, issuers, objects)?;
         self.start_token_key_retirement(meta.clone());
         let peers = self.node.peers.clone();
@@ -95,10 +95,7 @@ impl RunningNode {
     pub(super) async fn serve_clients(&mut self, frontend: Frontend) -> Result<(), Error> {
         let Frontend { rest, sessions, api_state, meta } = frontend;
         let tls = &self.config.tls;
-        let identity = ServerIdentity::from_pem(
-            &read_file(&tls.client_certificate).await?,
-            &read_file(&tls.client_key).await?,
-        )?;
+        let identity = configured::load_client_identity(&self.config).await?;
         let identities = TlsEndpoints {
             tls: Arc::new(tls.clone()),
             peers: self.node.peers.clone(),
@@ -180,44 +177,6 @@ impl RunningNode {
         let stop = self.stop.clone();
         let task = telemetry::export(settings, node, cluster, trace, clock, stop);
         self.tasks.spawn_finite("traces", task);
-    }
-
-    /// Loads the keys of the trusted token issuers and starts the task that refreshes them.
-    async fn load_issuers(&mut self) -> Result<Issuers, Error> {
-        let servers = self.key_servers().await?;
-        let issuers = Issuers::load(&self.config.auth.issuers, &servers).await;
-        let issuers =
-            issuers.map_err(|problem| Error::Config(format!("auth.issuers: {problem}")))?;
-        self.tasks.spawn_finite("issuer keys", issuers.clone().refresh_keys(self.stop.clone()));
-        Ok(issuers)
-    }
-
-    /// Builds the HTTP client that fetches issuer keys, if any issuer has a key URL. Private
-    /// addresses are allowed because the operator configures the URLs.
-    async fn key_servers(&self) -> Result<Arc<dyn KeyFetcher>, Error> {
-        let auth = &self.config.auth;
-        if auth.issuers.iter().all(|issuer| issuer.keys_url.is_none()) {
-            return Ok(Arc::new(NoKeyFetcher));
-        }
-        let ca_certificates = match &auth.ca_file {
-            Some(path) => Some(read_file(path).await?),
-            None => None,
-        };
-        let config =
-            outgoing::Config { ca_pem: ca_certificates, allow_plain: false, allow_private: true };
-        Ok(Arc::new(outgoing::Client::new(&config)?))
-    }
-
-    /// Opens the object store for assets, if one is configured. The prefix is specific to this
-    /// cluster, because objects under it that no record refers to are deleted.
-    async fn open_object_store(&self) -> Result<Option<ObjectStoreClient>, Error> {
-        let Some(url) = self.config.assets.store.clone() else { return Ok(None) };
-        let settings = self.config.object_store.clone();
-        let cluster = self.config.cluster.id.clone();
-        let opened = tokio::task::spawn_blocking(move || ObjectStoreClient::open(&url, &settings));
-        let opened = opened.await.map_err(|error| Error::Config(error.to_string()))?;
-        let opened = opened.map_err(|error| Error::Config(error.to_string()))?;
-        Ok(Some(opened.with_prefix(&cluster).with_prefix("assets")))
     }
 
     /// Builds the REST API's state and the sessions, and starts the services that they rely on.

@@ -8,7 +8,8 @@ use search::Search;
 use tokio_util::sync::CancellationToken;
 use transport::client_listener::serve_in_memory;
 
-use super::{Error, RunningNode, load_push_services};
+use super::configured::load_push_services;
+use super::{Error, RunningNode};
 use crate::embedded::HttpEnvironment;
 
 impl RunningNode {

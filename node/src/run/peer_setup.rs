@@ -104,16 +104,27 @@ impl RunningNode {
     }
 }
 
-/// Keeps this node's addresses in the cluster config equal to `addresses`. It runs for the node's
-/// lifetime, because a proposal from before the last restart may still commit late.
-pub(super) async fn announce_addresses(meta: MetaClient, node: NodeId, addresses: Addresses) {
-    let is_outdated = |cluster: &Option<Arc<ClusterConfig>>| {
-        let known = cluster.as_ref().and_then(|cluster| cluster.nodes.get(&node));
-        known.is_some_and(|known| known.addresses != addresses)
+/// Keeps this node's addresses, and its `zone` if one is configured, up to date in the cluster config.
+/// It runs for the node's lifetime, because a proposal from before the last restart may still commit late.
+pub(super) async fn announce(
+    meta: MetaClient,
+    node: NodeId,
+    addresses: Addresses,
+    zone: Option<String>,
+) {
+    let next_command = |cluster: &ClusterConfig| {
+        let known = cluster.nodes.get(&node)?;
+        if known.addresses != addresses {
+            return Some(Command::SetAddresses { node, addresses: addresses.clone() });
+        }
+        let zone = zone.clone().filter(|_| known.zone != zone)?;
+        Some(Command::SetZone { node, zone })
     };
-    let command = Command::SetAddresses { node, addresses: addresses.clone() };
+    let is_outdated =
+        |cluster: &Option<Arc<ClusterConfig>>| cluster.as_deref().and_then(next_command).is_some();
     let mut config_rx = meta.watch_config();
     while config_rx.wait_for(is_outdated).await.is_ok() {
+        let Some(command) = next_command(&meta.config()) else { continue };
         match meta.propose("system", &command).await {
             Ok(Outcome::Refused(refusal)) => {
                 return tracing::error!(%refusal, addresses.client, addresses.peer, "the cluster refused this node's addresses; correct `advertise` in \
@@ -123,7 +134,8 @@ pub(super) async fn announce_addresses(meta: MetaClient, node: NodeId, addresses
                 tracing::info!(
                     addresses.client,
                     addresses.peer,
-                    "updated this node's addresses in the cluster config"
+                    zone,
+                    "updated this node's addresses and zone in the cluster config"
                 )
             }
             Err(error) => {

@@ -10,7 +10,6 @@ use parking_lot::RwLock;
 use proto::peer::Batch;
 use rustls::ClientConfig;
 use tokio::{
-    net::lookup_host,
     sync::watch,
     time::{Instant, timeout_at},
 };
@@ -189,7 +188,9 @@ impl LaneConnection {
         // Do not dial during a simulated partition.
         self.peer.gate.wait_open().await;
         let mut first_failure = None;
-        for address in self.peer.addresses.all() {
+        let addresses = self.peer.addresses.all();
+        self.peer.resolver.retain(&addresses);
+        for address in addresses {
             let deadline = Instant::now() + DIAL_TIMEOUT;
             let dialed = timeout_at(deadline, self.dial(&address)).await;
             match dialed.unwrap_or(Err(PeerConnectionError::TimedOut)) {
@@ -197,6 +198,7 @@ impl LaneConnection {
                     let opened = timeout_at(deadline, self.open_stream(channel)).await;
                     let opened = opened.unwrap_or(Err(PeerConnectionError::TimedOut));
                     if !matches!(opened, Err(PeerConnectionError::InvalidIncarnation(_))) {
+                        self.peer.resolver.retain(std::slice::from_ref(&address));
                         self.peer.addresses.confirm(address);
                         return opened;
                     }
@@ -241,7 +243,8 @@ impl LaneConnection {
 
     async fn dial(&self, address: &str) -> Result<Channel, PeerConnectionError> {
         let connect = |e: std::io::Error| PeerConnectionError::Connect(e.to_string());
-        let addresses = lookup_host(address).await.map_err(connect)?.collect();
+        let addresses =
+            self.peer.resolver.resolve(address).await.map_err(PeerConnectionError::Resolve)?;
         let stream = happy_eyeballs::connect_any(addresses).await.map_err(connect)?;
         stream.set_nodelay(true).map_err(connect)?;
         let stream = GatedStream::new(stream, Some(self.peer.gate.clone()));

@@ -103,7 +103,10 @@ pub enum Error {
 /// each lane.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerConnectionError {
-    /// The TCP connection failed, or the host name does not resolve.
+    /// The host name has never resolved.
+    #[error("DNS lookup failed: {0}")]
+    Resolve(String),
+    /// The TCP connection failed.
     #[error("cannot connect: {0}")]
     Connect(String),
     /// TLS verification failed: the certificate belongs to another CA, cluster or node.

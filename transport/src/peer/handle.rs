@@ -245,6 +245,11 @@ impl PeerTransport {
         self.shared.detector.blocked_direction(&*self.shared.peers.find(node)?)
     }
 
+    /// Says why the host name of `node` does not resolve at present. Its last good address may still work.
+    pub fn dns_failure(&self, node: u64) -> Option<String> {
+        self.shared.peers.find(node)?.resolver.failure()
+    }
+
     /// Returns whether a call on `lane` would be sent now. A recovered peer is alive shortly before
     /// it is connected.
     pub fn is_connected(&self, node: u64, lane: Lane) -> bool {

@@ -15,12 +15,14 @@ use super::{
     incarnation::IncarnationTracker,
     limits::{CONNECTIONS_MAX, REMOVED_PEERS_MAX, TRANSFERS_MAX},
     partition::PartitionGate,
+    resolver::Resolver,
 };
 
 /// All state for one peer.
 pub(super) struct Peer {
     pub(super) node: u64,
     pub(super) addresses: CandidateAddresses,
+    pub(super) resolver: Resolver,
     pub(super) gate: Arc<PartitionGate>,
     pub(super) liveness: PeerLiveness,
     /// The peer's latest health report.
@@ -43,6 +45,7 @@ impl Peer {
         Peer {
             node,
             addresses: CandidateAddresses::new(addresses),
+            resolver: Resolver::default(),
             gate: Arc::default(),
             liveness: PeerLiveness::new(),
             health: LatestHealth::default(),

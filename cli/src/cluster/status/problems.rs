@@ -25,7 +25,8 @@ fn name_all<T: ToString>(noun: &str, ids: &BTreeSet<T>) -> String {
 impl ClusterStatus {
     /// Returns the problems, causes before their effects.
     pub(super) fn partial_failures(&self) -> Vec<HealthProblem> {
-        let mut problems = self.blocked_ports();
+        let mut problems = self.dns_failures();
+        problems.extend(self.blocked_ports());
         problems.extend(self.partitions());
         for node in self.responding() {
             let id = node.node;
@@ -52,7 +53,60 @@ impl ClusterStatus {
             );
             degraded(description, format!("synod node show {node}"))
         }));
+        problems.extend(
+            self.zone_majorities(true)
+                .into_iter()
+                .map(|description| degraded(description, "synod rebalance status".to_owned())),
+        );
         problems
+    }
+
+    /// Returns what does not affect the service now, and so not the exit code. Each has a description
+    /// and a next step.
+    pub(super) fn warnings(&self) -> Vec<(String, String)> {
+        let next_step = "to survive the loss of a zone, run nodes in three zones";
+        let zones = self.zone_majorities(false).into_iter().map(|it| (it, next_step.to_owned()));
+        zones.chain(self.backup_warning()).collect()
+    }
+
+    /// Describes the zones that the cluster cannot lose, and for which that is `avoidable` or not.
+    fn zone_majorities(&self, avoidable: bool) -> Vec<String> {
+        let mut zones = BTreeMap::<&str, BTreeSet<u32>>::new();
+        let all = self.responding().flat_map(|node| &node.zone_majorities);
+        for majority in all.filter(|majority| majority.avoidable == avoidable) {
+            zones.entry(&majority.zone).or_default().extend(&majority.groups);
+        }
+        let describe = |(zone, groups): (&str, BTreeSet<u32>)| {
+            let effect = if groups.contains(&0) { "the whole cluster stops" } else { "they stop" };
+            let groups = name_all("group", &groups);
+            format!("zone {zone} holds a majority of the voters of {groups}: {effect} if it fails")
+        };
+        zones.into_iter().map(describe).collect()
+    }
+
+    /// Finds the nodes whose names others cannot resolve.
+    fn dns_failures(&self) -> Vec<HealthProblem> {
+        let mut failures = BTreeMap::<u64, (BTreeSet<u64>, &str)>::new();
+        for (node, peer) in self.peer_reports() {
+            if let Some(failure) = &peer.dns_failure {
+                failures.entry(peer.id).or_insert((BTreeSet::new(), failure)).0.insert(node.node);
+            }
+        }
+        let describe = |(to, (from, failure)): (u64, (BTreeSet<u64>, &str))| {
+            let from = name_all("node", &from);
+            let description = format!("DNS lookups of node {to} fail on {from} ({failure})");
+            degraded(
+                description,
+                format!("check the name servers of {from}, and the name's record"),
+            )
+        };
+        failures.into_iter().map(describe).collect()
+    }
+
+    /// Returns whether DNS explains why `from` does not reach `to`.
+    fn cannot_resolve(&self, from: u64, to: u64) -> bool {
+        self.peer_reports()
+            .any(|(node, peer)| (node.node, peer.id) == (from, to) && peer.dns_failure.is_some())
     }
 
     /// Returns what each responding node says about each member.
@@ -74,7 +128,9 @@ impl ClusterStatus {
                 Some(ConnectionDirection::Inbound) => (peer.id, node.node),
                 None => continue,
             };
-            sources.entry(to).or_default().insert(from);
+            if !self.cannot_resolve(from, to) {
+                sources.entry(to).or_default().insert(from);
+            }
         }
         let describe = |(to, from): (u64, BTreeSet<u64>)| {
             let from = name_all("node", &from);
@@ -99,7 +155,9 @@ impl ClusterStatus {
         self.responding().filter_map(move |target| {
             let reports = self.peer_reports().filter(|(node, peer)| {
                 let is_silent = peer.id == target.node && !peer.alive && peer.blocked.is_none();
-                is_silent && (reaches_any(node) || !reaches_any(target))
+                is_silent
+                    && peer.dns_failure.is_none()
+                    && (reaches_any(node) || !reaches_any(target))
             });
             let reporters: BTreeSet<u64> = reports.map(|(node, _)| node.node).collect();
             let id = target.node;
@@ -143,8 +201,7 @@ impl ClusterStatus {
         problems
     }
 
-    /// Returns a description and a next step if there is no recent backup. That does not affect
-    /// the service, and so not the exit code.
+    /// Returns a description and a next step if there is no recent backup.
     pub(super) fn backup_warning(&self) -> Option<(String, String)> {
         let node = self.responding().max_by_key(|node| node.backups.newest_at_ms)?;
         let description = match node.backups.newest_at_ms {

@@ -5,9 +5,9 @@ import { formatDuration, formatSize, SIZE_UNITS, t, TIME_UNITS } from './text'
 
 export type SettingName = keyof Schemas['ClusterSettings']
 export type Choice = boolean | Schemas['Policy']
-export type SettingValue = Choice | number
+export type SettingValue = Choice | number | string
 
-/** A setting has either `choices` or `units`. With `erases`, a change can delete data for good. */
+/** A setting has `choices`, `units`, or neither if it is a text. With `erases`, a change can delete data for good. */
 interface Setting {
   choices?: Choice[]
   units?: typeof TIME_UNITS | typeof SIZE_UNITS
@@ -32,12 +32,14 @@ export const SETTINGS: Record<SettingName, Setting> = {
   refresh_token_ttl: { units: TIME_UNITS },
   repair_after: { units: TIME_UNITS },
   rebalance: SWITCH,
+  leader_zone: {},
   shard_split_bytes: { units: SIZE_UNITS },
   upgrade_automatic: SWITCH,
 }
 
 export function formatSetting(name: SettingName, value: SettingValue): string {
-  if (typeof value !== 'number') return t(`choice.${value}`)
+  if (SETTINGS[name].choices) return t(`choice.${value as Choice}`)
+  if (typeof value !== 'number') return String(value) || t('choice.false')
   if (value === 0) return t('choice.false')
   return SETTINGS[name].units === SIZE_UNITS ? formatSize(value) : formatDuration(value)
 }

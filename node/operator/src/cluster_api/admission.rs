@@ -83,6 +83,7 @@ pub(super) async fn join(
         let secret = sha256_fingerprint(&secret);
         let node = request.node;
         check_replaced_node_exists(&admin.meta.config(), secret)?;
+        check_address_is_free(&admin.meta.config(), secret, &node.addresses.peer)?;
         let command = Command::Admit { secret, identity, node, max_level: request.max_level };
         admin.execute("join token", &command).await?;
     }
@@ -125,6 +126,30 @@ fn check_replaced_node_exists(config: &ClusterConfig, secret: Fingerprint) -> Re
         }
         _ => Ok(()),
     }
+}
+
+/// Rejects a node with the peer address of a member that it does not replace. It has most likely lost
+/// that member's disk, and would look like a working node while the member's votes are still missing.
+fn check_address_is_free(
+    config: &ClusterConfig,
+    secret: Fingerprint,
+    address: &str,
+) -> Result<(), Problem> {
+    let token = config.admission.join_tokens.iter().find(|token| token.secret == secret);
+    let replaced = token.and_then(|token| token.replaces);
+    let mut staying = config
+        .nodes
+        .iter()
+        .filter(|(id, node)| Some(**id) != replaced && node.state != NodeState::Leaving);
+    let Some((id, _)) = staying.find(|(_, node)| node.addresses.peer == address) else {
+        return Ok(());
+    };
+    let detail = format!(
+        "node {id} already has the peer address {address}. If its disk is lost, run \
+         `synod node replace {id}` and join with the token that it prints; otherwise correct \
+         `advertise.peer`"
+    );
+    Err(Problem::new(ProblemCode::ClusterRefused, detail))
 }
 
 fn issue_certificates(

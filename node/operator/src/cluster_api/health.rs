@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
 
 use super::{AdminState, Operator};
-use crate::operations::{node_status, readiness};
+use crate::operations::node_status;
 
 /// How long another node may take for its report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ fn own_report(admin: &AdminState) -> NodeReport {
         version: status.version,
         uptime_seconds: status.uptime_seconds,
         now_ms: status.now_ms,
-        not_ready: readiness(&*admin.operations.node).reasons,
+        not_ready: status.not_ready,
         damaged: status.damaged,
         disk: status.disk,
         connections: status.connections,

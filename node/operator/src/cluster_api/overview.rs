@@ -1,6 +1,7 @@
 //! Admin endpoints for the cluster overview, node status and replicated settings. No
 //! response contains a secret.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -205,6 +206,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         message_retention: settings.message_retention.as_secs(),
         storage_quota_bytes: settings.storage_quota_bytes,
         rebalance: settings.rebalance,
+        leader_zone: settings.leader_zone.clone().unwrap_or_default(),
         shard_split_bytes: settings.shard_split_bytes,
         upgrade_automatic: settings.upgrade_automatic,
     }
@@ -228,6 +230,7 @@ pub(super) async fn change_settings(
     let dry_run = request.dry_run;
     // Validate all settings before changing any, so that an invalid one changes nothing.
     let changes = requested_settings(&request)?;
+    check_leader_zone(&admin.meta.config(), request.leader_zone.as_deref().unwrap_or_default())?;
     if let Some(out_of_bounds) = changes.iter().find(|setting| !setting.is_within_bounds()) {
         let seconds = out_of_bounds
             .seconds_range()
@@ -250,6 +253,19 @@ pub(super) async fn change_settings(
     Ok(Json(ChangedSettings { settings: describe_settings(&config.settings), dry_run }))
 }
 
+/// Rejects a leader zone that no node is in, which would have no effect.
+fn check_leader_zone(config: &ClusterConfig, zone: &str) -> Result<(), Problem> {
+    let zones: BTreeSet<&str> = config.nodes.values().filter_map(|it| it.zone.as_deref()).collect();
+    if zone.is_empty() || zones.contains(zone) {
+        return Ok(());
+    }
+    let reason = match Vec::from_iter(zones).join(", ") {
+        zones if zones.is_empty() => "needs nodes with `advertise.zone`".to_owned(),
+        zones => format!("must be empty, or one of the nodes' zones: {zones}"),
+    };
+    Err(invalid_field("leader_zone", reason))
+}
+
 /// Returns the settings that `request` changes, or rejects an unknown one.
 fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, Problem> {
     if let Some(name) = request.by_name.keys().next() {
@@ -268,6 +284,10 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.user_search.map(Setting::UserSearch),
         request.push_content.map(Setting::PushContent),
         request.rebalance.map(Setting::Rebalance),
+        request
+            .leader_zone
+            .clone()
+            .map(|zone| Setting::LeaderZone(Some(zone).filter(|it| !it.is_empty()))),
         request.shard_split_bytes.map(Setting::ShardSplitBytes),
         request.refresh_token_ttl.map(Duration::from_secs).map(Setting::RefreshTokenTtl),
         request.repair_after.map(Duration::from_secs).map(Setting::RepairAfter),
@@ -279,13 +299,17 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::path::Path;
 
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 17] = [
+    const SETTING_TESTS: [(&str, &str, &str); 18] = [
+        (
+            "leader_zone",
+            "cluster-config/tests/planner.rs",
+            "only_the_leader_zone_leads_while_it_has_a_ready_voter",
+        ),
         (
             "push_content",
             "tests/integration/tests/inbox.rs",

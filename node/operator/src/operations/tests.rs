@@ -16,6 +16,7 @@ struct FakeNode {
     shards: Vec<ShardStatus>,
     remote_shards: Vec<RemoteShardStatus>,
     caught_up: AtomicBool,
+    startup_obstacles: parking_lot::Mutex<Vec<String>>,
     faults_enabled: bool,
     partitioned_from: parking_lot::Mutex<BTreeSet<u64>>,
 }
@@ -38,6 +39,9 @@ impl AdminBackend for FakeNode {
     }
     fn caught_up_flag(&self) -> &AtomicBool {
         &self.caught_up
+    }
+    fn startup_obstacles(&self) -> Vec<String> {
+        self.startup_obstacles.lock().clone()
     }
     fn shards(&self) -> Vec<ShardStatus> {
         self.shards.clone()
@@ -107,6 +111,19 @@ async fn send_request(
 
 fn get_request(path: &str) -> Request<Body> {
     Request::get(path).body(Body::empty()).expect("a valid request")
+}
+
+#[tokio::test]
+async fn startup_obstacle_keeps_only_a_starting_node_from_being_ready() {
+    let node = node(vec![shard(0, Some(1), 4), shard(1, Some(2), 9)], false);
+    for (obstacles, reasons) in
+        [(vec!["away"], vec!["away"]), (vec![], vec![]), (vec!["away"], vec![])]
+    {
+        *node.startup_obstacles.lock() = obstacles.into_iter().map(str::to_owned).collect();
+        let (_, ready) = send_request(node.clone(), get_request("/readyz")).await;
+        let (_, status) = send_request(node.clone(), get_request("/status")).await;
+        assert_eq!([&ready["reasons"], &status["notReady"]], [&json!(reasons); 2]);
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
-use super::Config;
+use super::{Config, Overrides};
 
 /// The description of one configuration key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,8 +28,19 @@ pub struct ValueOrigin {
     pub path: String,
     /// The value as TOML.
     pub value: String,
-    /// Whether the file sets the key. If not, the value is the default.
-    pub from_file: bool,
+    /// What sets it.
+    pub origin: Origin,
+}
+
+/// Where the value of a key comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// Nothing sets the key.
+    Default,
+    /// The configuration file.
+    File,
+    /// An environment variable.
+    Environment,
 }
 
 /// Returns the JSON Schema of the configuration file.
@@ -157,15 +168,19 @@ pub fn default_file() -> String {
 ///
 /// # Errors
 /// As for [`Config::parse`].
-pub fn origins(text: &str, base: &Path) -> Result<Vec<ValueOrigin>, String> {
-    let config = Config::parse(text, base)?;
+pub fn origins(text: &str, base: &Path, overrides: &Overrides) -> Result<Vec<ValueOrigin>, String> {
+    let config = Config::parse_with(text, base, overrides)?;
     let effective = toml::Value::try_from(&config).map_err(|error| error.to_string())?;
     let file: toml::Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
     let explicit = toml::Value::Table(file);
     let origin = |key: ConfigKey| {
         let value = value_at(&effective, &key.path)?.to_string();
-        let from_file = value_at(&explicit, &key.path).is_some();
-        Some(ValueOrigin { path: key.path, value, from_file })
+        let origin = match value_at(&explicit, &key.path) {
+            _ if overrides.sets(&key.path) => Origin::Environment,
+            Some(_) => Origin::File,
+            None => Origin::Default,
+        };
+        Some(ValueOrigin { path: key.path, value, origin })
     };
     Ok(keys().into_iter().filter_map(origin).collect())
 }
@@ -275,11 +290,12 @@ mod tests {
     #[test]
     fn origins_distinguish_file_values_from_defaults() {
         let text = "data = \"d\"\n[storage]\nsegment_bytes = 2097152\n";
-        let origins = origins(text, Path::new("/etc/synod")).expect("a valid file");
+        let origins =
+            origins(text, Path::new("/etc/synod"), &Overrides::default()).expect("a valid file");
         let origin_of = |path: &str| {
             let found = origins.iter().find(|origin| origin.path == path);
             let found = found.unwrap_or_else(|| panic!("{path} is listed"));
-            (found.value.as_str(), found.from_file)
+            (found.value.as_str(), found.origin == Origin::File)
         };
         assert_eq!(origin_of("data"), ("\"/etc/synod/d\"", true));
         assert_eq!(origin_of("storage.segment_bytes"), ("2097152", true));

@@ -127,3 +127,46 @@ fn cache_sizes_follow_the_memory_unless_they_are_set() {
         assert!(error.starts_with(&format!("storage.{key}: ")), "{error}");
     }
 }
+
+fn parse_with_variables(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
+    let variables =
+        variables.iter().map(|(name, value)| (format!("SYNOD__{name}"), (*value).into()));
+    Config::parse_with(text, Path::new("/etc/synod"), &Overrides::parse(variables)?)
+}
+
+#[test]
+fn environment_sets_keys_of_every_type_over_the_file() {
+    let file = "[advertise]\nzone = \"a\"\nweight = 2\n[log]\nfilter = \"warn\"";
+    let variables = [
+        ("DATA", "here"),
+        ("ADVERTISE__ZONE", "1"),
+        ("LOG__FILTER", ""),
+        ("LISTEN__TRUSTED_PROXIES", "[\"10.0.0.0/8\"]"),
+        ("LISTEN__PROXY_PROTOCOL", "true"),
+        ("LIMITS__SENDS__PER_SECOND", "5"),
+        ("STORAGE__ENGINE", "sled"),
+        ("AUTH__ISSUERS", "[{ issuer = \"i\", audience = \"a\", keys = \"keys.json\" }]"),
+    ];
+    let config = parse_with_variables(file, &variables).expect("valid");
+    assert_eq!(config.data, Path::new("/etc/synod/here"));
+    assert_eq!((config.advertise.zone.as_deref(), config.advertise.weight), (Some("1"), 2));
+    assert_eq!(config.log.filter, "warn", "an empty variable sets nothing");
+    assert!(config.listen.proxy_protocol && config.listen.trusted_proxies == ["10.0.0.0/8"]);
+    assert_eq!((config.limits.sends.per_second, config.storage.engine), (5, StorageEngine::Sled));
+    assert_eq!(config.auth.issuers.len(), 1);
+}
+
+#[test]
+fn error_says_whether_a_variable_or_the_file_is_wrong() {
+    for (file, name, value, expected) in [
+        ("", "ADVERTISE__ZOME", "a", "did you mean SYNOD__ADVERTISE__ZONE?"),
+        ("", "PEERS", "a:1,b:1", "SYNOD__PEERS must be a TOML list"),
+        ("", "LISTEN__PEER", "nowhere", "with SYNOD__LISTEN__PEER: "),
+        ("", "ADVERTISE__PEER", "host", "advertise.peer: must be `host:port`"),
+        ("\nlisten = 1", "LISTEN__PEER", "0.0.0.0:1", "line 2"),
+        ("[log]\njsno = true", "DATA", "x", "did you mean `json`?"),
+    ] {
+        let error = parse_with_variables(file, &[(name, value)]).expect_err(name);
+        assert!(error.contains(expected), "{error}");
+    }
+}

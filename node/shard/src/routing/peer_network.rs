@@ -58,6 +58,11 @@ pub trait PeerNetwork: Send + Sync + 'static {
         None
     }
 
+    /// Says why the name of `node` does not resolve. See [`PeerTransport::dns_failure`].
+    fn dns_failure(&self, _node: u64) -> Option<String> {
+        None
+    }
+
     /// Returns whether `node` is connected on a lane. See [`PeerTransport::is_connected`].
     fn is_connected(&self, node: u64, _lane: Lane) -> bool {
         self.is_alive(node)
@@ -136,6 +141,10 @@ impl PeerNetwork for PeerTransport {
 
     fn blocked_direction(&self, node: u64) -> Option<Direction> {
         Self::blocked_direction(self, node)
+    }
+
+    fn dns_failure(&self, node: u64) -> Option<String> {
+        Self::dns_failure(self, node)
     }
 
     fn is_connected(&self, node: u64, lane: Lane) -> bool {

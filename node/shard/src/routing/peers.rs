@@ -140,6 +140,11 @@ impl PeerClient {
         self.network.get()?.blocked_direction(node)
     }
 
+    /// Says why the host name of `node` does not resolve at present.
+    pub fn dns_failure(&self, node: u64) -> Option<String> {
+        self.network.get()?.dns_failure(node)
+    }
+
     /// Logs that a `kind` of request to `group` has failed at the node `peer`, or found no node to
     /// ask. An outage fails thousands, so most are only [recorded](record_failure).
     pub(crate) fn log_failure(&self, kind: &str, group: GroupId, peer: Option<NodeId>) {

@@ -24,6 +24,8 @@ pub enum ClusterNodeState {
     Removed,
     /// Ready, but not responding. Only the CLI reports this state.
     Unreachable,
+    /// Ready and responding, but its `/readyz` fails. Only the CLI reports this state.
+    NotReady,
 }
 
 impl std::fmt::Display for ClusterNodeState {

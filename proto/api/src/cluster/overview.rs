@@ -106,6 +106,9 @@ pub struct ClusterSettings {
     pub storage_quota_bytes: u64,
     /// Whether planned moves start automatically.
     pub rebalance: bool,
+    /// The zone whose voters should lead their groups; empty for none.
+    #[serde(default)]
+    pub leader_zone: String,
     /// The size above which a shard is split; 0 for never.
     pub shard_split_bytes: u64,
     /// Whether the feature level is raised automatically once all nodes support it.
@@ -190,6 +193,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub rebalance: Option<bool>,
+    /// The zone whose voters should lead their groups; empty for none.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub leader_zone: Option<String>,
     /// The size above which a shard is split: at least 65,536, or 0 for never.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

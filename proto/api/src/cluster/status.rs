@@ -52,6 +52,24 @@ pub struct NodeStatus {
     /// The backups in the node's directory.
     #[serde(default)]
     pub backups: BackupStatus,
+    /// Why `/readyz` fails, one sentence each.
+    #[serde(default)]
+    pub not_ready: Vec<String>,
+    /// The zones that the cluster cannot lose.
+    #[serde(default)]
+    pub zone_majorities: Vec<ZoneMajority>,
+}
+
+/// A zone that holds a majority of the voters of some Raft groups, which stop if it fails.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ZoneMajority {
+    /// The zone's name.
+    pub zone: String,
+    /// The groups; 0 is the metadata group.
+    pub groups: Vec<u32>,
+    /// Whether the ready nodes are in enough zones to avoid it.
+    pub avoidable: bool,
 }
 
 /// How recent the backups of one node are.
@@ -125,6 +143,8 @@ pub struct PeerStatus {
     pub peer: String,
     /// The direction that does not work, if it is unreachable although the other one does.
     pub blocked: Option<ConnectionDirection>,
+    /// Why the host name of its peer port does not resolve; null if it does.
+    pub dns_failure: Option<String>,
     /// For how long nothing has arrived from it, if it is unreachable. At most the reporting node's
     /// uptime.
     pub silent_seconds: Option<u64>,

@@ -93,6 +93,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let commands = [
         ("bootstrap", bootstrap),
         ("set_node_state", Command::SetNodeState { node: NodeId(2), state: NodeState::Draining }),
+        ("set_zone", Command::SetZone { node: NodeId(2), zone: "a".to_owned() }),
         ("set_addresses", Command::SetAddresses { node: NodeId(2), addresses: addresses(7500) }),
         ("change_setting", Command::ChangeSetting(ttl)),
         ("add_token_key", Command::AddTokenKey(key(2))),

@@ -22,7 +22,7 @@
   let unit = $state(initialUnit)
   let amount = $state<number | null>(Number(initial) / sizes[initialUnit])
 
-  const value = $derived(choices ? choice : (amount ?? 0) * sizes[unit])
+  const value = $derived(units ? (amount ?? 0) * sizes[unit] : choice)
   // 0 keeps everything.
   const isErasing = $derived(
     erases === true && Number(value) > 0 && (initial === 0 || value < initial),
@@ -45,6 +45,8 @@
         {#each choices as one (one)}<option value={one}>{formatSetting(name, one)}</option>{/each}
       </select>
     </label>
+  {:else if !units}
+    <label class="field">{t('settings.value')}<input bind:value={choice} /></label>
   {:else}
     <div>
       <label class="field">

@@ -1,0 +1,90 @@
+//! Sets configuration keys from environment variables, which take precedence over the file.
+//!
+//! `SYNOD__LISTEN__TRUSTED_PROXIES` sets `listen.trusted_proxies`. The value of a string is taken as it
+//! is, and any other is written as in TOML. An empty variable sets nothing.
+
+use std::collections::BTreeMap;
+
+use super::reference::keys;
+
+/// Starts the name of each such variable. The CLI's own variables have one underscore.
+const PREFIX: &str = "SYNOD__";
+
+/// The keys that the environment sets, by their dotted paths.
+#[derive(Debug, Default)]
+pub struct Overrides(BTreeMap<String, toml::Value>);
+
+impl Overrides {
+    /// Reads the variables of this process.
+    ///
+    /// # Errors
+    /// A message that names a variable with an unknown key or a malformed value.
+    pub fn from_environment() -> Result<Self, String> {
+        let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+        Self::parse(std::env::vars_os().map(|(name, value)| (text(name), text(value))))
+    }
+
+    pub(super) fn parse(variables: impl Iterator<Item = (String, String)>) -> Result<Self, String> {
+        let variables: Vec<_> =
+            variables.filter(|(name, text)| name.starts_with(PREFIX) && !text.is_empty()).collect();
+        let mut known = if variables.is_empty() { Vec::new() } else { keys() };
+        // A list of tables is set as a whole.
+        known.retain(|key| !key.path.contains("[]"));
+        let mut values = BTreeMap::new();
+        for (name, text) in variables {
+            let Some(key) = known.iter().find(|key| variable_name(&key.path) == name) else {
+                let names = known.iter().map(|key| variable_name(&key.path));
+                let closest = names.min_by_key(|other| strsim::levenshtein(&name, other));
+                let closest = closest.unwrap_or_default();
+                return Err(format!("the variable {name} names no key; did you mean {closest}?"));
+            };
+            let is_toml = ["list", "integer", "number", "boolean"].contains(&key.kind.as_str());
+            let value = match is_toml {
+                true => text.parse().map_err(|_| {
+                    format!(
+                        "the variable {name} must be a TOML {}; a list looks like [\"a\", \"b\"]",
+                        key.kind
+                    )
+                })?,
+                false => toml::Value::String(text),
+            };
+            values.insert(key.path.clone(), value);
+        }
+        Ok(Self(values))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn sets(&self, path: &str) -> bool {
+        self.0.contains_key(path)
+    }
+
+    /// Returns the names of the variables, for an error message.
+    pub(super) fn names(&self) -> String {
+        Vec::from_iter(self.0.keys().map(|path| variable_name(path))).join(", ")
+    }
+
+    /// Sets the keys in the parsed `file`.
+    pub(super) fn apply(&self, file: &mut toml::Table) {
+        for (path, value) in &self.0 {
+            set(file, path, value.clone());
+        }
+    }
+}
+
+fn variable_name(path: &str) -> String {
+    format!("{PREFIX}{}", path.to_uppercase().replace('.', "__"))
+}
+
+/// Does nothing if the file has another value in place of a table, which is reported as its error.
+fn set(table: &mut toml::Table, path: &str, value: toml::Value) {
+    let Some((name, rest)) = path.split_once('.') else {
+        table.insert(path.to_owned(), value);
+        return;
+    };
+    if let Some(inner) = table.entry(name).or_insert(toml::Table::new().into()).as_table_mut() {
+        set(inner, rest, value);
+    }
+}
