@@ -41,7 +41,7 @@ pub use time::now_ns;
 pub(crate) use time::{poll_until, sleep};
 
 use crate::disk::Shim;
-use crate::net::Network;
+use crate::net::{NameServers, Network};
 
 /// Time allowed for all nodes to become ready after launch or healing.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -56,6 +56,7 @@ pub struct Cluster {
     run_dir: PathBuf,
     ca: Vec<u8>,
     network: Network,
+    name_servers: NameServers,
     /// The path of the `LD_PRELOAD` shim, if the plan enables it.
     shim_library: Option<PathBuf>,
     nodes: BTreeMap<u8, Node>,
@@ -101,6 +102,7 @@ impl Cluster {
             run_dir,
             ca,
             network,
+            name_servers: NameServers::default(),
             shim_library,
             nodes: Default::default(),
             exits: Default::default(),
@@ -119,12 +121,24 @@ impl Cluster {
             node.start()?;
         }
         cluster.wait_ready(READY_TIMEOUT)?;
+        if !cluster.plan.zones.is_empty() {
+            let is_placed = || cluster.check_healthy().is_ok_and(|it| it).then_some(());
+            poll_until(READY_TIMEOUT, READY_POLL_INTERVAL, is_placed)
+                .ok_or_else(|| HarnessError::new("the voters were not spread over the zones"))?;
+        }
         Ok(cluster)
+    }
+
+    pub(crate) fn name_servers(&self) -> &NameServers {
+        &self.name_servers
     }
 
     /// Creates a node's disk, cgroups and shim, without starting it.
     fn create_node(&mut self, id: u8) -> Result<(), HarnessError> {
         let namespace = self.network.host(Host::Node(id)).clone();
+        if self.plan.peer_names {
+            self.name_servers.serve(&namespace)?;
+        }
         let node = Node::create(&self.plan, id, namespace, self.shim_library.as_deref())?;
         self.nodes.insert(id, node);
         Ok(())

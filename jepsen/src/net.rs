@@ -5,6 +5,7 @@
 
 mod emulator;
 mod firewall;
+mod name_server;
 mod namespace;
 mod tap;
 
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 
 pub use emulator::{LinkEmulator, LinkProfile, LinkStats};
 pub use firewall::{Firewall, PacketCounter};
+pub use name_server::NameServers;
 pub use namespace::Namespace;
 
 use crate::cluster::{ClusterPlan, HarnessError, Host, RESOURCE_PREFIX};

@@ -167,6 +167,8 @@ impl RunContext<'_> {
         plan.replication =
             if section.replication > 0 { section.replication } else { section.nodes };
         plan.use_init = section.use_init;
+        plan.zones.clone_from(&section.zones);
+        plan.peer_names = section.peer_names;
         plan.extra_config.clone_from(&section.extra_config);
         if section.segment_bytes > 0 {
             plan.segment_bytes = section.segment_bytes;

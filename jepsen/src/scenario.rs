@@ -71,6 +71,11 @@ pub struct ClusterSection {
     pub disk_mib: u32,
     /// Whether to bootstrap with `synod init` and join tokens instead of a static member list.
     pub use_init: bool,
+    /// The zone of each node, or none. Needs `use_init`.
+    pub zones: Vec<String>,
+    /// Whether nodes advertise a DNS name for their peer port. Needs `use_init` and plain directories,
+    /// because a node with its own `resolv.conf` holds a copy of all mounts.
+    pub peer_names: bool,
     /// Complete TOML tables to append to every node's config.
     pub extra_config: String,
     /// The size of a journal segment in bytes. Small segments cause frequent log purges. 0 uses the
@@ -94,6 +99,8 @@ impl Default for ClusterSection {
             disk: "ext4".to_owned(),
             disk_mib: 2048,
             use_init: false,
+            zones: Vec::new(),
+            peer_names: false,
             extra_config: String::new(),
             segment_bytes: 0,
             snapshot_entries: 0,

@@ -10,7 +10,10 @@ use transport::ca::{CertificateAuthority, IssuedCertificate};
 
 use super::error::{ErrorContext as _, HarnessError};
 use super::plan::{CLIENT_PORT, ClusterPlan, Host, OPERATIONS_PORT, PEER_PORT};
+use crate::net::NameServers;
 
+/// The file in the run directory that nodes with DNS names have as `/etc/resolv.conf`.
+pub(super) const RESOLV_CONF: &str = "resolv.conf";
 /// The cluster id, which is part of the peer certificates.
 const CLUSTER_ID: &str = "jepsen";
 
@@ -23,6 +26,7 @@ pub(crate) fn write_all(
 ) -> Result<Vec<u8>, HarnessError> {
     let (ca, issued) = CertificateAuthority::create(CLUSTER_ID).context("creating the CA")?;
     write_cert_and_key(run_dir, "ca", &issued)?;
+    fs::write(run_dir.join(RESOLV_CONF), NameServers::resolv_conf()).context(RESOLV_CONF)?;
     for node in plan.all_nodes() {
         let name = Host::Node(node).name();
         let names = [Host::Node(node).address().to_string()];
@@ -93,9 +97,12 @@ pub(super) fn write_bootstrap_config(
 /// Returns the part of the config that all kinds of node have.
 fn base_config(plan: &ClusterPlan, node: u8, data_dir: &str) -> String {
     let address = |port: u16| Host::Node(node).socket_addr(port);
+    let zone = plan.zone_of(node).map(|zone| format!("advertise.zone = \"{zone}\"\n"));
+    let name = format!("advertise.peer = \"{}:{PEER_PORT}\"\n", NameServers::name_of(node));
+    let advertise: String = zone.into_iter().chain(plan.peer_names.then_some(name)).collect();
     format!(
         r#"data = "{data_dir}"
-
+{advertise}
 [listen]
 client = "{}"
 peer = "{}"

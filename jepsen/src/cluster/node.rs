@@ -62,6 +62,7 @@ impl Node {
             config: run_dir.join(format!("{name}.toml")),
             log: run_dir.join(format!("{name}.log")),
             environment: environment.map(|(name, path)| (name, path.to_owned())).collect(),
+            resolv_conf: plan.peer_names.then(|| run_dir.join(super::files::RESOLV_CONF)),
             join_token: None,
         };
         let disk = Disk::create(&run_dir, &name, plan.disk)?;

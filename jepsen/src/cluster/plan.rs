@@ -67,6 +67,11 @@ pub struct ClusterPlan {
     /// Whether the first node is bootstrapped with `synod init`, which creates the cluster's own
     /// CA, and the others join with a token. Otherwise every config lists all nodes.
     pub use_init: bool,
+    /// The zone of each node, or none. Needs `use_init`.
+    pub zones: Vec<String>,
+    /// Whether nodes advertise a DNS name for their peer port. Needs `use_init` and plain directories,
+    /// because a node with its own `resolv.conf` holds a copy of all mounts.
+    pub peer_names: bool,
     /// Complete TOML tables to append to every node's config.
     pub extra_config: String,
 }
@@ -91,6 +96,8 @@ impl ClusterPlan {
             log_filter: "info,openraft=warn".to_owned(),
             shim: true,
             use_init: false,
+            zones: Vec::new(),
+            peer_names: false,
             extra_config: String::new(),
         }
     }
@@ -107,6 +114,12 @@ impl ClusterPlan {
             return Some(format!(
                 "the run id must be 1 to {RUN_ID_CHARS_MAX} characters of a-z and 0-9"
             ));
+        }
+        if (self.peer_names || !self.zones.is_empty()) && !self.use_init {
+            return Some("zones and peer_names need use_init".to_owned());
+        }
+        if self.peer_names && self.disk != DiskKind::Directory {
+            return Some("peer_names needs plain directories as disks".to_owned());
         }
         let mut binaries = [Some(&self.synod), self.next_release.as_ref()].into_iter().flatten();
         let missing = binaries.find(|binary| !binary.is_file());
@@ -127,6 +140,20 @@ impl ClusterPlan {
     /// Returns the numbers of the current nodes and of those that will join later.
     pub fn all_planned_nodes(&self) -> impl Iterator<Item = u8> + use<> {
         1..=self.nodes + self.joining_nodes
+    }
+
+    /// Returns the zone of a node.
+    #[must_use]
+    pub fn zone_of(&self, node: u8) -> Option<&String> {
+        self.zones.get(usize::from(node) - 1)
+    }
+
+    /// Returns the nodes of the zone that has the most, if there are zones.
+    #[must_use]
+    pub fn largest_zone(&self) -> Vec<u8> {
+        let nodes_in =
+            |zone| Vec::from_iter(self.all_nodes().filter(|it| self.zone_of(*it) == Some(zone)));
+        self.zones.iter().map(nodes_in).max_by_key(Vec::len).unwrap_or_default()
     }
 
     /// Returns the number of nodes that can fail without any shard losing its quorum.

@@ -29,6 +29,8 @@ pub(crate) struct LaunchConfig {
     pub(crate) config: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
+    /// The file that the node sees as `/etc/resolv.conf`.
+    pub(crate) resolv_conf: Option<PathBuf>,
     /// `None` for a node that bootstraps the cluster.
     pub(crate) join_token: Option<String>,
 }
@@ -48,6 +50,10 @@ impl LaunchConfig {
         let mut command = self.namespace.command("env");
         for (name, value) in &self.environment {
             command.arg(format!("{name}={}", value.display()));
+        }
+        if let Some(file) = &self.resolv_conf {
+            let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
+            command.args(["unshare", "--mount", "sh", "-c", script]).arg(file);
         }
         command
             .arg(&self.synod)

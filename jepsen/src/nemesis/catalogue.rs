@@ -9,6 +9,7 @@ use super::faults::ca_rotation::CaRotation;
 use super::faults::clock::{ClockFault, ClockFaultKind};
 use super::faults::corruption::{CorruptionFault, CorruptionTarget};
 use super::faults::crash::{CrashFault, CrashKind};
+use super::faults::dns::DnsFault;
 use super::faults::growth::GrowthFault;
 use super::faults::membership::{OperatorAction, OperatorFault};
 use super::faults::partition::{PartitionFault, PartitionShape};
@@ -31,6 +32,7 @@ pub fn catalogue() -> Vec<Box<dyn Fault>> {
         ("kill-leader", CrashKind::Kill, Target::Leader),
         ("kill-majority", CrashKind::Kill, Target::Majority),
         ("kill-all", CrashKind::Kill, Target::All),
+        ("kill-zone", CrashKind::Kill, Target::Zone),
         ("power-one", CrashKind::PowerLoss, Target::One),
         ("power-minority", CrashKind::PowerLoss, Target::Minority),
         ("power-leader", CrashKind::PowerLoss, Target::Leader),
@@ -59,6 +61,9 @@ pub fn catalogue() -> Vec<Box<dyn Fault>> {
         all.push(Box::new(PartitionFault::new(name, shape)));
     }
     all.push(Box::new(BlockedPort::default()));
+    for (name, silent_servers) in [("dns-slow", 1), ("dns-down", 2)] {
+        all.push(Box::new(DnsFault::new(name, silent_servers)));
+    }
     add_network_faults(&mut all);
     add_disk_faults(&mut all);
     add_host_faults(&mut all);

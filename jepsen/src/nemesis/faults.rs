@@ -5,6 +5,7 @@ pub(super) mod ca_rotation;
 pub(super) mod clock;
 pub(super) mod corruption;
 pub(super) mod crash;
+pub(super) mod dns;
 pub(super) mod growth;
 pub(super) mod membership;
 pub(super) mod partition;
@@ -45,6 +46,8 @@ pub(super) enum Target {
     Majority,
     /// Every node.
     All,
+    /// All nodes of the zone that has the most.
+    Zone,
 }
 
 impl Target {
@@ -53,6 +56,7 @@ impl Target {
         match self {
             Self::One | Self::Minority | Self::Leader => FaultImpact::Victims,
             Self::Majority | Self::All => FaultImpact::QuorumLoss,
+            Self::Zone => FaultImpact::Exclusive,
         }
     }
 
@@ -73,6 +77,7 @@ impl Target {
             Self::Leader => vec![scope.victims[0]],
             Self::Minority => scope.victims.clone(),
             Self::All => cluster.all_nodes(),
+            Self::Zone => cluster.plan().largest_zone(),
             Self::Majority => {
                 let mut all = cluster.all_nodes();
                 while all.len() > usize::from(cluster.node_count() / 2 + 1) {
