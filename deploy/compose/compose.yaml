@@ -9,7 +9,7 @@ x-node: &node
     dockerfile: deploy/container/Containerfile
   restart: unless-stopped
   read_only: true
-  tmpfs: ["/run/synod:uid=65532,gid=65532,mode=0700", "/tmp"]
+  tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   secrets:
@@ -23,19 +23,32 @@ services:
   n1:
     <<: *node
     hostname: n1
-    environment: { SYNOD_HOST: n1, SYNOD_BOOTSTRAP: "yes", SYNOD_JOIN_FILE: /run/join/token }
+    environment:
+      SYNOD__ADVERTISE__CLIENT: n1:7400
+      SYNOD__ADVERTISE__PEER: n1:7401
+      SYNOD__ADVERTISE__OPERATIONS: n1:7402
+      SYNOD_JOIN_FILE: /run/join/token
+      SYNOD_BOOTSTRAP: "yes"
     volumes: ["n1:/var/lib/synod", "./node.toml:/etc/synod/node.toml:ro", "./join:/run/join:ro"]
     ports: ["7400:7400/tcp", "7400:7400/udp"]
   n2:
     <<: *node
     hostname: n2
-    environment: { SYNOD_HOST: n2, SYNOD_JOIN_FILE: /run/join/token }
+    environment:
+      SYNOD__ADVERTISE__CLIENT: n2:7400
+      SYNOD__ADVERTISE__PEER: n2:7401
+      SYNOD__ADVERTISE__OPERATIONS: n2:7402
+      SYNOD_JOIN_FILE: /run/join/token
     volumes: ["n2:/var/lib/synod", "./node.toml:/etc/synod/node.toml:ro", "./join:/run/join:ro"]
     ports: ["7410:7400/tcp", "7410:7400/udp"]
   n3:
     <<: *node
     hostname: n3
-    environment: { SYNOD_HOST: n3, SYNOD_JOIN_FILE: /run/join/token }
+    environment:
+      SYNOD__ADVERTISE__CLIENT: n3:7400
+      SYNOD__ADVERTISE__PEER: n3:7401
+      SYNOD__ADVERTISE__OPERATIONS: n3:7402
+      SYNOD_JOIN_FILE: /run/join/token
     volumes: ["n3:/var/lib/synod", "./node.toml:/etc/synod/node.toml:ro", "./join:/run/join:ro"]
     ports: ["7420:7400/tcp", "7420:7400/udp"]
 

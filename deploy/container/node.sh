@@ -1,22 +1,25 @@
 #!/bin/sh
 # Container entry point. `start` bootstraps, joins or resumes, depending on the state of the data
 # directory. `drain` moves leadership and client connections to other nodes before shutdown.
+# Other arguments are passed to `synod`.
 #
-# SYNOD_TEMPLATE  config file, with @HOST@ replaced by SYNOD_HOST (default /etc/synod/node.toml)
-# SYNOD_HOST      host name by which peers and clients reach this node
+# The configuration is /etc/synod/node.toml, and the variables that start with SYNOD__.
+#
 # SYNOD_JOIN_FILE file with the join token, used if the data directory is empty
 # SYNOD_BOOTSTRAP `yes`: bootstrap a cluster if the data directory is empty and there is no token
 #
 # While /run/keys/previous-node.key exists, `start` first rotates from that key to /run/keys/node.key.
 set -eu
 data=/var/lib/synod
-config=/run/synod/node.toml
+config=/etc/synod/node.toml
 identity=$data/identity/node.json
-host=${SYNOD_HOST:-$(hostname -f)}
-sed "s|@HOST@|$host|g" "${SYNOD_TEMPLATE:-/etc/synod/node.toml}" >"$config"
 
 case ${1:-start} in
 start)
+    if grep -q '^[^#]*@HOST@' "$config"; then
+        echo "$config: @HOST@ is no longer replaced; set that key with a variable such as SYNOD__BACKUP__DIR" >&2
+        exit 2
+    fi
     if [ -e /run/keys/previous-node.key ] && [ -e "$data/data.keys" ]; then
         synod node rotate-key --config "$config" --node-key /run/keys/previous-node.key --new-key /run/keys/node.key
     fi

@@ -1,17 +1,20 @@
 #!/bin/bash
-# Tests the Helm chart in a temporary Kubernetes cluster: `deploy/helm/try.sh IMAGE.tar`. If a
-# command follows the archive (`… IMAGE.tar bash`), it runs instead of the tests, with kubectl and
-# helm set up.
+# Tests the Helm chart in a temporary Kubernetes cluster, with the commands of deploy/README.md.
 #
-# IMAGE.tar is the image of deploy/container/Containerfile, from `podman save` or `docker save`.
+#   deploy/helm/try.sh [IMAGE.tar [COMMAND …]]
+#
+# IMAGE.tar is from `podman save` or `docker save`; by default, the one that deploy/container/try.sh
+# made. A command, such as `bash`, runs instead of the tests, with kubectl and helm set up.
+#
 # Needs Linux, root, etcd, kube-apiserver, kube-controller-manager, kube-scheduler, kubelet,
 # kube-proxy (1.33 or later), kubectl, helm, coredns, containerd, runc, nft, openssl, a static
 # busybox, and the CNI plugins in CNI_BIN. Everything runs in separate namespaces, so the host's
 # network is not touched.
 set -Eeuo pipefail
 here=$(dirname "$(readlink -f "$0")")
-archive=$(readlink -f "${1:?names the archive of an image}")
-shift
+archive=$(readlink -e "${1:-$here/../../target/deploy/image.tar}")
+shift || true
+. "$here/../documented.sh"
 export CNI_BIN=${CNI_BIN:-/usr/lib/cni}
 
 for program in etcd kube-{apiserver,controller-manager,scheduler,proxy} kubelet kubectl helm coredns containerd runc nft openssl busybox; do
@@ -41,20 +44,6 @@ mkdir -p "$work"/{log,cni}
 # run NAME [OPTION …]: starts a program in the background.
 run() {
     "$@" >"$work/log/$1" 2>&1 &
-}
-
-# within SECONDS COMMAND …: retries the command until it succeeds.
-within() {
-    local end=$((SECONDS + $1))
-    shift
-    until "$@" >"$work/log/within" 2>&1; do
-        if [ "$SECONDS" -ge "$end" ]; then
-            echo "timed out: $*" >&2
-            cat "$work/log/within" >&2
-            return 1
-        fi
-        sleep 1
-    done
 }
 
 network() {
@@ -93,7 +82,10 @@ END
     run kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false
     echo "cluster.local:53 {
         bind $address
+        # As in most clusters, so a restarted pod is found up to 30 s late.
+        cache 30
         kubernetes cluster.local {
+            ttl 30
             kubeconfig $KUBECONFIG try
         }
     }" >"$work/names"
@@ -164,21 +156,28 @@ END
     done | kubectl apply -f - >/dev/null
 }
 
-
 # on COMMAND …: runs the command in pod 0, which has the operator's credentials.
 on() {
     kubectl exec synod-0 -- "$@"
 }
 
-# admit TOKEN: stores the join token for pods with an empty volume.
-admit() {
-    kubectl create secret generic synod-join --from-literal=token="$1" --dry-run=client -o yaml | kubectl apply -f -
+# follow HEADING [BLOCK [EDIT]]: runs a code block of the README line by line, each until it succeeds. TOKEN and SECRET
+# are the last ones that were printed. N and DIR are $node_id and $backup_dir.
+follow() {
+    local line
+    while read -r line <&3; do
+        line=$(sed "s|REGISTRY/synod|synod --values $work/values.yaml|; s|deploy/helm|$here|; s|NEW-NAME|restored|
+            s|TOKEN|$(printed sj1)|; s|SECRET|$(printed sc1)|; s|\bN\b|${node_id:-}|; s|DIR|${backup_dir:-}|" <<<"$line")
+        [[ $line != "kubectl logs"* ]] || line="kubectl logs synod-0 | grep -B99 sc1"
+        within 120 eval "$line" | tee -a "$work/printed" >/dev/null
+    done 3< <(documented "$@")
 }
 
-# upgrade OPTION …: changes the chart's values and waits for the rollout.
-upgrade() {
-    helm upgrade synod "$here/synod" --reset-then-reuse-values "$@" >/dev/null
-    kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
+printed() { sed -n "s/.*\($1\.[^ ]*\).*/\1/p" "$work/printed" | tail -n 1; }
+
+rolled_out() {
+    kubectl rollout status statefulset/synod --timeout=400s | tail -n 1
+    within 90 on synod health >/dev/null
 }
 
 # Runs the arguments in the client pod. $AT holds the flags that reach the cluster through the
@@ -187,25 +186,29 @@ user() {
     kubectl exec -i user -- env AT="--addr synod:7400 --ca /tmp/ca.pem --token-file /tmp/anna" sh -ec "$1"
 }
 
+trust() { on synod cert ca | user 'cat >/tmp/ca.pem'; }
+
 # Checks that every sent message is stored once and in order, also when reading from a single node.
 check_history() {
     user 'synod history ben --limit 10000 $AT' | awk '{print $NF}' | diff - <(seq "$(user 'cat /tmp/sent')")
 }
 
-install() {
-    kubectl create secret generic synod-keys --from-literal=node.key="$(head -c 24 /dev/urandom | base64)" \
-        --from-literal=backup.key="$(head -c 24 /dev/urandom | base64)"
-    helm install synod "$here/synod" --set resources.requests.cpu=100m >/dev/null
-    within 120 eval "kubectl logs synod-0 | grep -q sc1"
-    admit "$(kubectl logs synod-0 | grep -o 'sj1\.[^ ]*')"
-    on synod operator claim "$(kubectl logs synod-0 | grep -o 'sc1\.[^ ]*')" --name you --addr 127.0.0.1:7400 \
-        --ca /var/lib/synod/identity/ca.pem --ctx synod
-    kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
-    within 60 on synod health
+install_chart() {
+    cat >"$work/values.yaml" <<END
+resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 256Mi}}
+zones: [a, b, c, a]
+extraVolumes: [{name: backup, hostPath: {path: "$work/backup"}}]
+extraVolumeMounts: [{name: backup, mountPath: /backup}]
+$(documented "Configure the nodes" | sed 's|/var/lib/synod/backups|/backup|')
+END
+    install -d -m 0777 "$work/backup"
+    follow "Install with Helm"
+    rolled_out
+    on synod node ls | grep -q ' c '
     on synod settings set open_registration=true >/dev/null
     kubectl run user --image="synod:$version" --command -- sleep 1000000
     kubectl wait --for=condition=Ready --timeout=60s pod/user
-    on synod cert ca | user 'cat >/tmp/ca.pem'
+    trust
     echo "a long password" | user 'read -r word; for who in anna ben; do echo "$word" | synod register $who ${AT% --token*}; done
         echo "$word" | synod login anna $AT'
 }
@@ -213,10 +216,16 @@ install() {
 restarts() {
     user '{ n=0; until [ -e /tmp/enough ]; do n=$((n + 1)); echo $n; sleep 0.02; done; echo $n >/tmp/sent; } | synod chat ben $AT' &
     local sending=$!
+    # A node that loses its quorum logs that, even if the client's retries hide it.
+    for pod in 0 1 2; do
+        { while [ ! -e "$work/rolled" ]; do kubectl logs --follow "synod-$pod" || true; sleep 1; done; } >"$work/log/synod-$pod" 2>&1 &
+    done
     kubectl rollout restart statefulset/synod
-    kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
+    rolled_out
     kubectl delete pod synod-1
-    kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
+    rolled_out
+    touch "$work/rolled"
+    if grep "quorum lost" "$work"/log/synod-?; then return 1; fi
     user 'touch /tmp/enough'
     wait "$sending"
     check_history
@@ -230,30 +239,72 @@ evictions() {
     fi
     [ "$(kubectl get statefulset synod -o jsonpath='{.status.readyReplicas}')" = 2 ]
     kubectl uncordon synod-try
-    kubectl rollout status statefulset/synod --timeout=300s | tail -n 1
+    rolled_out
     check_history
     echo "one pod at a time may be evicted"
 }
 
 sizes() {
-    admit "$(on synod node join-token)"
-    upgrade --set replicas=4
-    on synod node decommission 4 --wait
-    upgrade --set replicas=3
-    within 60 on synod health
+    follow "Scale up" 1 's/replicas=5/replicas=4/'
+    rolled_out
+    follow "Scale down" 1 's/decommission 5/decommission 4/; s/replicas=4/replicas=3/; s/synod-4/synod-3/'
+    rolled_out
     check_history
     echo "a fourth node joined and was decommissioned"
+}
+
+# The secret still has a token with one use left.
+lost_volume() {
+    node_id=$(on synod node ls | awk '/ synod-2\./ { print $1 }')
+    follow "Replace a lost persistent volume" 1
+    within 120 eval "kubectl logs synod-2 | grep -q 'synod node replace $node_id'"
+    follow "Replace a lost persistent volume" 2
+    rolled_out
+    kubectl delete pod synod-1
+    check_history
+    rolled_out
+    echo "a pod with a new volume was refused, and then replaced its node"
+}
+
+recovery() {
+    follow "Enter maintenance"
+    follow "Recover from one pod"
+    follow "Leave maintenance"
+    follow "Scale up" 1 '/^helm/d'
+    rolled_out
+    check_history
+    echo "the cluster was recovered from one pod"
+}
+
+restore() {
+    on synod backup now >/dev/null
+    backup_dir=/backup/$(ls -t "$work/backup" | head -n 1)
+    follow "Verify a backup"
+    kubectl delete pvc --all --wait=false
+    follow "Enter maintenance"
+    follow "Restore a backup"
+    follow "Leave maintenance"
+    follow "Install with Helm" 1 '/operator claim/!d; s/--name you/--name again/'
+    rolled_out
+    trust
+    check_history
+    echo "a backup was verified and restored"
 }
 
 network
 control_plane
 node
-disks 4
+disks 10
+cd "$work"
+touch printed
 if [ $# -gt 0 ]; then
     "$@"
     exit
 fi
-install
+install_chart
 restarts
 evictions
 sizes
+lost_volume
+recovery
+restore

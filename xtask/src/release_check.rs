@@ -1,7 +1,7 @@
 //! `cargo xtask release-check`: the checks that are too long for every change.
 //!
 //! Every step has a fixed number of seeds or scenarios and needs no other step but `build`, except that
-//! `package` installs what `dist` made. A step
+//! `package` installs what `dist` made, and `chart` the image of `image-and-compose`. A step
 //! passes only with exit code 0: a release is not checked by a step that was skipped. Logs and a
 //! Markdown report go to `target/release-check`.
 
@@ -18,7 +18,7 @@ use crate::{paths, subprocess, upgrade};
 ///
 /// A step that starts with `synod` runs the binary of the `build` step instead. `cargo run` could
 /// resolve other features and build it again. One that starts with `./` is a script.
-const STEPS: [(&str, &str); 21] = [
+const STEPS: [(&str, &str); 25] = [
     ("build", "build --release --locked --no-default-features --package synod --package jepsen"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -29,6 +29,8 @@ const STEPS: [(&str, &str); 21] = [
     ("snapshots", "xtask jepsen run snapshots --seed 1"),
     ("membership", "xtask jepsen run membership --seed 1"),
     ("scale", "xtask jepsen run scale --seed 1"),
+    ("zones", "xtask jepsen run zone-lost --seed 1"),
+    ("dns", "xtask jepsen run dns --seed 1"),
     ("six-node-demo", "synod demo --json --for 30s --seed 1 --port-base 7600 --nodes 6"),
     ("upgrade", "xtask upgrade"),
     // For both options, see `docs/decisions/0085-latency-in-the-release-check.md`.
@@ -47,6 +49,8 @@ const STEPS: [(&str, &str); 21] = [
     ("verify", "xtask verify"),
     ("dist", "xtask dist"),
     ("package", "./deploy/debian/try.sh"),
+    ("image-and-compose", "./deploy/container/try.sh"),
+    ("chart", "./deploy/helm/try.sh"),
     ("soak", "xtask perf soak --binary target/release/synod"),
 ];
 

@@ -6,6 +6,8 @@ image:
   repository: synod
   tag: 0.1.0
   pullPolicy: IfNotPresent
+  # For a private registry, such as [{ name: registry }].
+  pullSecrets: []
 
 # Secret with a join token under `token`, valid for all pods but the first: see deploy/README.md.
 # Pods wait until it exists.
@@ -29,11 +31,28 @@ resources:
   limits:
     memory: 2Gi
 
+# Where the pods run.
+nodeSelector: {}
+tolerations: []
+# Spreads the pods over zones. Use DoNotSchedule to insist on it.
+zoneSpread:
+  topologyKey: topology.kubernetes.io/zone
+  whenUnsatisfiable: ScheduleAnyway
+# The zone of each pod, by its number, such as [a, b, c]. Without this list, a node is in the zone of its
+# pod's label `topology.kubernetes.io/zone`, which Kubernetes 1.35 and later copy from the machine.
+zones: []
+
+podAnnotations: {}
+podLabels: {}
+
+# Starts the pods without their nodes, for a recovery or a restore: see deploy/README.md.
+maintenance: false
+
 # Must be longer than it takes to move leadership and client connections to other nodes.
 terminationGraceSeconds: 120
 
 # Additional volumes and their mounts, for backups, keys or credentials. Without them, only
-# /var/lib/synod is writable.
+# /var/lib/synod and /tmp are writable.
 extraVolumes: []
 extraVolumeMounts: []
 
@@ -43,13 +62,19 @@ client:
   # Up to three additional DNS names of the service. They are added to the nodes' client-facing
   # certificates.
   names: []
+  # For the service, such as the settings of a cloud's load balancer.
+  annotations: {}
 
 # For the Prometheus operator.
 serviceMonitor:
   enabled: false
   interval: 15s
 
-# Additional node configuration in TOML. `synod config default` prints all keys.
+# Environment variables, which set any key over `config`. They may use $(POD), the pod's name:
+# [{ name: SYNOD__BACKUP__DIR, value: /backup/$(POD) }]
+env: []
+
+# The nodes' configuration in TOML. `synod config default` prints all keys.
 config: |
   [log]
   json = true

@@ -27,6 +27,10 @@ metadata:
   labels:
     app.kubernetes.io/name: synod
     app.kubernetes.io/instance: {{ .Release.Name }}
+  {{- with .Values.client.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   type: {{ .Values.client.type }}
   {{- if eq .Values.client.type "LoadBalancer" }}
