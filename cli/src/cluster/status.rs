@@ -40,6 +40,8 @@ const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// A read on a follower takes a round trip to the leader and one from there to a quorum, and is
 /// refused after one second. At this round-trip time or above, such reads fail.
 const FAILING_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// The group that holds the cluster config.
+const META_GROUP: u32 = 0;
 
 /// The status replies of all queried nodes.
 pub(crate) struct ClusterStatus {
@@ -108,7 +110,7 @@ async fn retry_if_electing(
 ) -> Result<ClusterStatus, Failure> {
     let deadline = Instant::now() + TOTAL_QUERY_TIMEOUT;
     let first = fetch().await?;
-    if first.leaderless_group_count() == 0 || !first.responding().any(reaches_half) {
+    if first.leaderless_group_count() == 0 || !first.responding().any(reaches_quorum) {
         return Ok(first);
     }
     let retry = async {
@@ -118,9 +120,10 @@ async fn retry_if_electing(
     timeout_at(deadline, retry).await.unwrap_or(Ok(first))
 }
 
-/// Returns whether a node reaches at least half of the cluster.
-fn reaches_half(node: &NodeStatus) -> bool {
-    node.nodes.iter().filter(|other| other.alive).count() * 2 >= node.nodes.len()
+/// Returns whether a node reaches a quorum of the metadata group. After the loss of a large zone, that
+/// may be less than half of the nodes.
+fn reaches_quorum(node: &NodeStatus) -> bool {
+    node.shards.iter().all(|shard| shard.group != META_GROUP || shard.quorum)
 }
 
 /// Returns whether a node runs `group`, other than as a replica that a move adds or removes.
@@ -264,10 +267,10 @@ impl ClusterStatus {
     /// Counts the groups without a reachable leader.
     ///
     /// A leader is reachable if it responded or a responding node reports it alive, so one node's
-    /// reply can be enough. Replies of nodes that reach less than half of the cluster do not count:
-    /// a leader in that minority cannot commit, and the majority may have elected another.
+    /// reply can be enough. Replies of nodes without a quorum of the metadata group do not count:
+    /// a leader on their side cannot serve, and the other side may have elected another.
     fn leaderless_group_count(&self) -> usize {
-        let reachable = self.responding().filter(|node| reaches_half(node)).flat_map(|node| {
+        let reachable = self.responding().filter(|node| reaches_quorum(node)).flat_map(|node| {
             let others = node.nodes.iter().filter(|other| other.alive);
             others.map(|other| other.id).chain([node.node])
         });
@@ -871,11 +874,20 @@ mod tests {
     }
 
     #[test]
+    fn minority_of_the_nodes_with_a_quorum_of_every_group_is_degraded() {
+        let peers = || (1..=5).map(|id| PeerStatus { id, alive: id > 3, ..PeerStatus::default() });
+        let shards = [(0, 7, Some(4)), (1, 7, Some(5))];
+        let survivor = |id| NodeStatus { nodes: peers().collect(), ..node(id, &shards, true) };
+        assert_eq!(cluster_of(vec![survivor(4), survivor(5)], true).health(), Health::Degraded);
+    }
+
+    #[test]
     fn one_reply_determines_health_unless_its_node_is_isolated() {
         let health = |leader, reachable: [bool; 3]| {
             let peer = |(id, alive)| PeerStatus { id, alive, ..PeerStatus::default() };
             let nodes = (1..).zip(reachable).map(peer).collect();
-            let only = NodeStatus { nodes, ..node(1, &[(0, 7, leader)], true) };
+            let mut only = NodeStatus { nodes, ..node(1, &[(0, 7, leader)], true) };
+            only.shards[0].quorum = reachable[1] || reachable[2];
             cluster_of(vec![only], false).health()
         };
         assert_eq!(health(Some(3), [true, true, true]), Health::Healthy);

@@ -548,7 +548,7 @@ impl Config {
             _ => from_file?,
         };
         config.resolve_paths(base);
-        config.validate()?;
+        config.validate().map_err(|error| overrides.attribute(error))?;
         Ok(config)
     }
 
@@ -615,7 +615,10 @@ impl Config {
         let AdvertiseConfig { client, peer, operations, .. } = &self.advertise;
         for (key, address) in [("client", client), ("peer", peer), ("operations", operations)] {
             require(
-                address.as_deref().is_none_or(cluster_config::is_valid_address),
+                address.as_deref().is_none_or(|address| {
+                    cluster_config::is_valid_address(address)
+                        && !address.contains(char::is_whitespace)
+                }),
                 format_args!("advertise.{key}: must be `host:port`"),
             )?;
         }

@@ -20,8 +20,18 @@ impl Overrides {
     /// # Errors
     /// A message that names a variable with an unknown key or a malformed value.
     pub fn from_environment() -> Result<Self, String> {
-        let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-        Self::parse(std::env::vars_os().map(|(name, value)| (text(name), text(value))))
+        let mut variables = Vec::new();
+        for (name, value) in std::env::vars_os() {
+            let name = name.to_string_lossy().into_owned();
+            match value.into_string() {
+                Ok(value) => variables.push((name, value)),
+                Err(_) if name.starts_with(PREFIX) => {
+                    return Err(format!("the variable {name} must be valid UTF-8"));
+                }
+                Err(_) => {}
+            }
+        }
+        Self::parse(variables.into_iter())
     }
 
     pub(super) fn parse(variables: impl Iterator<Item = (String, String)>) -> Result<Self, String> {
@@ -34,19 +44,22 @@ impl Overrides {
         for (name, text) in variables {
             let Some(key) = known.iter().find(|key| variable_name(&key.path) == name) else {
                 let names = known.iter().map(|key| variable_name(&key.path));
-                let closest = names.min_by_key(|other| strsim::levenshtein(&name, other));
+                let upper_case = name.to_uppercase();
+                let closest = names.min_by_key(|other| strsim::levenshtein(&upper_case, other));
                 let closest = closest.unwrap_or_default();
                 return Err(format!("the variable {name} names no key; did you mean {closest}?"));
             };
-            let is_toml = ["list", "integer", "number", "boolean"].contains(&key.kind.as_str());
-            let value = match is_toml {
-                true => text.parse().map_err(|_| {
-                    format!(
-                        "the variable {name} must be a TOML {}; a list looks like [\"a\", \"b\"]",
-                        key.kind
-                    )
+            let example = match key.kind.as_str() {
+                "list" => Some(r#"["a", "b"]"#),
+                "integer" | "number" => Some("10"),
+                "boolean" => Some("true"),
+                _ => None,
+            };
+            let value = match example {
+                Some(example) => text.parse().map_err(|_| {
+                    format!("the variable {name} must be a TOML {}, such as {example}", key.kind)
                 })?,
-                false => toml::Value::String(text),
+                None => toml::Value::String(text),
             };
             values.insert(key.path.clone(), value);
         }
@@ -64,6 +77,14 @@ impl Overrides {
     /// Returns the names of the variables, for an error message.
     pub(super) fn names(&self) -> String {
         Vec::from_iter(self.0.keys().map(|path| variable_name(path))).join(", ")
+    }
+
+    /// Adds the variable's name to an `error` that begins with a key that the environment sets.
+    pub(super) fn attribute(&self, error: String) -> String {
+        match error.split_once(':').filter(|(path, _)| self.sets(path)) {
+            Some((path, _)) => format!("with {}: {error}", variable_name(path)),
+            None => error,
+        }
     }
 
     /// Sets the keys in the parsed `file`.

@@ -162,7 +162,10 @@ fn error_says_whether_a_variable_or_the_file_is_wrong() {
         ("", "ADVERTISE__ZOME", "a", "did you mean SYNOD__ADVERTISE__ZONE?"),
         ("", "PEERS", "a:1,b:1", "SYNOD__PEERS must be a TOML list"),
         ("", "LISTEN__PEER", "nowhere", "with SYNOD__LISTEN__PEER: "),
-        ("", "ADVERTISE__PEER", "host", "advertise.peer: must be `host:port`"),
+        ("", "advertise__zone", "a", "did you mean SYNOD__ADVERTISE__ZONE?"),
+        ("", "ADVERTISE__WEIGHT", "abc", "must be a TOML integer, such as 10"),
+        ("", "ADVERTISE__PEER", "host", "with SYNOD__ADVERTISE__PEER: advertise.peer: must be"),
+        ("", "ADVERTISE__PEER", "a b:1", "advertise.peer: must be `host:port`"),
         ("\nlisten = 1", "LISTEN__PEER", "0.0.0.0:1", "line 2"),
         ("[log]\njsno = true", "DATA", "x", "did you mean `json`?"),
     ] {
