@@ -7,7 +7,7 @@ use crate::{Error, FatalError, NodeId};
 /// Maximum entries per `AppendEntries` request. The log store's read limit bounds their bytes.
 const REPLICATED_ENTRIES_MAX: u64 = 512;
 /// Capacity of openraft's channels for one group. They hold a few proposals and reads and the RPCs of other
-/// replicas. Far more than that, because a proposal that had to wait for room could be overtaken.
+/// replicas. Far more than that, because a proposal that had to wait for capacity could be overtaken.
 const ENGINE_CHANNEL_CAPACITY: u64 = 8192;
 
 /// Selects the threads on which a node's groups run.

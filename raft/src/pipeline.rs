@@ -82,7 +82,7 @@ impl Pipeline {
     }
 
     /// Returns how many bytes may join the `bytes_in_flight`.
-    pub(crate) fn room(&self, bytes_in_flight: usize) -> usize {
+    pub(crate) fn available_bytes(&self, bytes_in_flight: usize) -> usize {
         match self.long_round_trip() {
             Some(_) => self.window_bytes.saturating_sub(bytes_in_flight),
             None => usize::MAX,
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(pipeline.next_start(1, now), Some(now + Duration::from_millis(10)));
         assert_eq!(pipeline.next_start(DEPTH as usize, now), None);
         answer(&mut pipeline, 1, 0).await;
-        assert_eq!((pipeline.next_start(1, now), pipeline.room(0)), (None, usize::MAX));
+        assert_eq!((pipeline.next_start(1, now), pipeline.available_bytes(0)), (None, usize::MAX));
     }
 
     #[tokio::test(start_paused = true)]
@@ -125,7 +125,11 @@ mod tests {
             [(150, 1, 32), (150, 32, 64), (300, 64, 64), (550, 64, 32), (550, 64, 32), (550, 1, 4)]
         {
             answer(&mut pipeline, ms, kib_in_flight << 10).await;
-            assert_eq!(pipeline.room(0), window_kib << 10, "{ms} ms with {kib_in_flight} KiB");
+            assert_eq!(
+                pipeline.available_bytes(0),
+                window_kib << 10,
+                "{ms} ms with {kib_in_flight} KiB"
+            );
         }
     }
 
@@ -133,13 +137,13 @@ mod tests {
     async fn window_applies_after_a_large_request_has_timed_out_and_recovers_on_a_longer_path() {
         let mut pipeline = Pipeline::default();
         pipeline.record_timeout(100);
-        assert_eq!(pipeline.room(0), usize::MAX, "its size was not the cause");
+        assert_eq!(pipeline.available_bytes(0), usize::MAX, "its size was not the cause");
         pipeline.record_timeout(1 << 20);
-        assert_eq!(pipeline.room(0), WINDOW_BYTES_INITIAL);
+        assert_eq!(pipeline.available_bytes(0), WINDOW_BYTES_INITIAL);
         for _ in 0..25 {
-            let window = pipeline.room(0);
+            let window = pipeline.available_bytes(0);
             answer(&mut pipeline, 300, window).await;
         }
-        assert_eq!(pipeline.room(0), WINDOW_BYTES_MAX);
+        assert_eq!(pipeline.available_bytes(0), WINDOW_BYTES_MAX);
     }
 }

@@ -101,7 +101,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
     fn next_send_time(&self) -> Option<Instant> {
         let request = self.unsent.as_ref().filter(|_| self.is_matched)?;
         let pipeline = &self.client.pipeline;
-        let fits = entry_bytes(request.entries.first()?) <= pipeline.room(self.bytes_in_flight());
+        let fits = entry_bytes(request.entries.first()?)
+            <= pipeline.available_bytes(self.bytes_in_flight());
         let start = pipeline.next_start(self.in_flight.len(), self.in_flight.back()?.sent_at)?;
         (fits && !self.client.must_wait_before_append(request)).then_some(start)
     }
@@ -114,7 +115,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
     fn send(&mut self) {
         let Some(mut request) = self.unsent.take() else { return };
         let before = self.bytes_in_flight();
-        self.unsent = split_off(&mut request, self.client.pipeline.room(before));
+        self.unsent = split_off(&mut request, self.client.pipeline.available_bytes(before));
         // The first request may be a probe, of which openraft wants only one response. It sends the rest
         // in a new stream.
         if !self.is_matched && self.unsent.take().is_some() {

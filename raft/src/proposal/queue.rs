@@ -267,7 +267,7 @@ impl ProposalQueue {
             return None;
         }
         let before = state.bytes_in_flight();
-        let bytes_max = self.limits.entry_bytes_max.min(state.pipeline.room(before));
+        let bytes_max = self.limits.entry_bytes_max.min(state.pipeline.available_bytes(before));
         let mut commands = Vec::new();
         let mut replies = Vec::new();
         let mut bytes = 0;
@@ -470,7 +470,8 @@ impl QueueState {
     fn next_overlap(&self) -> Option<Instant> {
         let start =
             self.pipeline.next_start(self.in_flight.len(), self.in_flight.back()?.proposed_at)?;
-        let fits = self.queued.front()?.command.len() <= self.pipeline.room(self.bytes_in_flight());
+        let fits = self.queued.front()?.command.len()
+            <= self.pipeline.available_bytes(self.bytes_in_flight());
         (fits && self.is_established_leader()).then_some(start)
     }
 
