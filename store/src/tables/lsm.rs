@@ -315,6 +315,12 @@ impl Tree {
                 }
             };
         }
+        // Otherwise the inputs and outputs of the unsaved steps would both stay until the next start.
+        if let Ok(mut writer) = self.lock_writer()
+            && let Err(error) = self.commit(&mut writer, self.current())
+        {
+            tracing::warn!(%error, "cannot save the tables' last merge; the next start repeats it");
+        }
     }
 
     /// Waits until the files that are not in the manifest now have left the disk.

@@ -298,6 +298,22 @@ fn crash_at_any_operation_loses_no_batch_and_no_pending_erasure() {
 }
 
 #[test]
+fn closing_during_a_merge_keeps_its_steps_and_leaves_no_unused_file() {
+    let disk = new_disk();
+    let tables = open(&disk);
+    (0..6).for_each(|number| tables.write(numbered_batch(number)).expect("written"));
+    assert!(merge_step(&tables).expect("merged"));
+    let merged = Vec::from_iter(tables.tree.current().files().map(|file| file.sst.id()));
+
+    let (_, closed) = sync_channel(1);
+    tables.tree.merge_until_closed(&closed);
+    let names = disk.list().expect("readable");
+    let on_disk = BTreeSet::from_iter(names.iter().filter_map(|name| parse_file_name(name)));
+    assert_eq!(on_disk, BTreeSet::from_iter(merged));
+    assert_eq!(all_rows(&open(&disk.power_loss(1))).expect("readable"), rows_after(6));
+}
+
+#[test]
 fn deleting_a_private_key_resets_only_the_rows_of_its_kind() {
     let tables = open(&new_disk());
     tables.write(numbered_batch(0)).expect("written");
