@@ -10,12 +10,11 @@
 //! one timeout, because it can use another node.
 //!
 //! Times come from the tokio clock. Pings go out up to a tenth of their interval early, on a grid
-//! that all connections share, so that one wakeup of the thread serves many idle connections.
+//! that the connections of a thread share, so that one wakeup serves many idle connections.
 
 use std::{
     future::Future,
     pin::Pin,
-    sync::LazyLock,
     task::{Context, Poll},
     time::Duration,
 };
@@ -137,12 +136,16 @@ impl KeepAlive {
     }
 }
 
-/// Returns the last point of the shared grid that is at most `interval` after `since`.
+/// Returns the last point of this thread's grid that is at most `interval` after `since`.
 fn ping_time(since: Instant, interval: Duration) -> Instant {
-    static GRID_START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    thread_local! {
+        // Not one for the process: each runtime in virtual time has a clock of its own.
+        static GRID_START: Instant = Instant::now();
+    }
     let latest = since + interval;
     let step_ns = (interval / 10).as_nanos().max(1);
-    latest - Duration::from_nanos_u128(latest.duration_since(*GRID_START).as_nanos() % step_ns)
+    let elapsed = GRID_START.with(|start| latest.duration_since(*start));
+    latest - Duration::from_nanos_u128(elapsed.as_nanos() % step_ns)
 }
 
 /// The keep-alive timer of a connection.
@@ -206,6 +209,18 @@ mod tests {
         let pings = opened.map(|at| KeepAlive::new(Role::Server, TIMEOUT, at).next_check());
         assert!((10..=11).contains(&std::collections::BTreeSet::from_iter(pings).len()));
         assert!(ping_time(start, TIMEOUT) <= start + TIMEOUT, "never late");
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "each simulation has a thread of its own")]
+    fn ping_times_in_virtual_time_do_not_depend_on_earlier_runs() {
+        #[tokio::main(flavor = "current_thread", start_paused = true)]
+        async fn time_to_first_ping() -> Duration {
+            let now = Instant::now();
+            KeepAlive::new(Role::Server, TIMEOUT, now).next_check() - now
+        }
+        let run = || std::thread::spawn(time_to_first_ping).join().expect("no panic");
+        assert_eq!(run(), run());
     }
 
     #[tokio::test(start_paused = true)]
