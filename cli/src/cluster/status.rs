@@ -949,6 +949,18 @@ mod tests {
         assert_eq!(reasons, ["node 3 is running, but unreachable from nodes 1, 2"]);
     }
 
+    #[test]
+    fn node_that_was_upgraded_from_0_1_alone_is_not_reported_as_partitioned() {
+        let mut cluster = three_nodes(|_, _| PeerStatus::default());
+        for id in 1..=3 {
+            let status = status_mut(&mut cluster, id);
+            status.version = if id == 3 { "0.2.0" } else { "0.1.0" }.to_owned();
+            status.nodes.iter_mut().for_each(|peer| peer.alive = (peer.id == 3) == (id == 3));
+        }
+        let expected = "version 0.1 runs on nodes 1, 2, and a later one on node 3";
+        assert_eq!(descriptions(&cluster), [expected]);
+    }
+
     fn descriptions(cluster: &ClusterStatus) -> Vec<String> {
         cluster.reasons().into_iter().map(|(description, _)| description).collect()
     }

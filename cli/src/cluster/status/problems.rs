@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_types::cluster::{ConnectionDirection, NodeStatus, PeerStatus};
 use common::output::{format_seconds, join_ids};
+use transport::peer::UPGRADE_FROM_0_1;
 
 use super::{ClusterStatus, Health, HealthProblem};
 
@@ -22,10 +23,15 @@ fn name_all<T: ToString>(noun: &str, ids: &BTreeSet<T>) -> String {
     format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, join_ids(&ids))
 }
 
+fn runs_0_1(node: &NodeStatus) -> bool {
+    node.version.starts_with("0.1.")
+}
+
 impl ClusterStatus {
     /// Returns the problems, causes before their effects.
     pub(super) fn partial_failures(&self) -> Vec<HealthProblem> {
-        let mut problems = self.dns_failures();
+        let mut problems = Vec::from_iter(self.incompatible_versions());
+        problems.extend(self.dns_failures());
         problems.extend(self.blocked_ports());
         problems.extend(self.partitions());
         for node in self.responding() {
@@ -82,6 +88,18 @@ impl ClusterStatus {
             format!("zone {zone} holds a majority of the voters of {groups}: {effect} if it fails")
         };
         zones.into_iter().map(describe).collect()
+    }
+
+    /// Finds nodes of version 0.1 beside later ones. The two exchange no data (decision 0092).
+    fn incompatible_versions(&self) -> Option<HealthProblem> {
+        let (old, new): (Vec<_>, Vec<_>) = self.responding().partition(|node| runs_0_1(node));
+        if old.is_empty() || new.is_empty() {
+            return None;
+        }
+        let [old, new] =
+            [old, new].map(|nodes| name_all("node", &nodes.iter().map(|node| node.node).collect()));
+        let description = format!("version 0.1 runs on {old}, and a later one on {new}");
+        Some(degraded(description, UPGRADE_FROM_0_1.to_owned()))
     }
 
     /// Finds the nodes whose names others cannot resolve.
@@ -157,6 +175,7 @@ impl ClusterStatus {
                 let is_silent = peer.id == target.node && !peer.alive && peer.blocked.is_none();
                 is_silent
                     && peer.dns_failure.is_none()
+                    && runs_0_1(node) == runs_0_1(target)
                     && (reaches_any(node) || !reaches_any(target))
             });
             let reporters: BTreeSet<u64> = reports.map(|(node, _)| node.node).collect();
