@@ -49,7 +49,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "cluster" => with_selector_bytes(3, golden_encodings("cluster")),
         "backup" => with_selector_bytes(2, golden_encodings("backup")),
         "key" => golden_encodings("keys"),
-        "row" => with_selector_bytes(13, golden_encodings("rows")),
+        "row" => golden_encodings("rows"),
         "journal_segment" | "journal_records" => journal_seeds(),
         _ => Vec::new(),
     }

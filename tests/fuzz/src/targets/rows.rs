@@ -1,9 +1,11 @@
 //! Fuzz targets for table keys and values, and for backup manifests and chunks.
 
+use std::fmt::Debug;
+
 use bytes::Bytes;
-use proto::backup;
+use chat::{ChangeNumber, ConversationId, Seq};
 use proto::keys::{self, Key};
-use proto::row;
+use proto::{DecodeError, backup, row};
 
 /// The first byte selects a manifest or a chunk.
 pub(super) fn backup(data: &[u8]) {
@@ -97,48 +99,74 @@ pub(super) fn key(data: &[u8]) {
     assert_eq!(round_tripped, data, "{key:?} round-trips");
 }
 
-fn check_change_row(data: &[u8]) {
-    let id = chat::ConversationId::from_bytes(&[0; 16]).expect("slot 0 is valid");
-    let decode = |bytes: &[u8]| row::decode_change(id, chat::ChangeNumber(1), bytes);
+/// If `data` decodes, checks that encoding and decoding it again gives the same row.
+fn check_row<T: PartialEq + Debug>(
+    data: &[u8],
+    decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
+    encode: impl Fn(&T) -> Bytes,
+) {
     let Ok(decoded) = decode(data) else { return };
-    assert_eq!(decode(&row::encode_change(&decoded)).expect("encoder output decodes"), decoded);
+    let round_tripped = decode(&encode(&decoded)).expect("encoder output decodes");
+    assert_eq!(round_tripped, decoded, "the row round-trips");
 }
 
-/// The first byte selects the row type.
+/// Reads the input as a row of each type.
 pub(super) fn row(data: &[u8]) {
-    let Some((selector, data)) = data.split_first() else { return };
-    macro_rules! twice {
-        ($decode:path, $encode:path) => {{
-            let Ok(decoded) = $decode(data) else { return };
-            let bytes = $encode(&decoded);
-            assert_eq!(
-                $decode(&bytes).expect("encoder output decodes"),
-                decoded,
-                "the row round-trips"
-            );
-        }};
-    }
-    match selector % 21 {
-        0 => twice!(row::decode_head, row::encode_head),
-        1 => twice!(row::decode_member, row::encode_member),
-        2 => twice!(row::decode_sender_state, row::encode_sender_state),
-        3 => twice!(row::decode_cursor, row::encode_cursor),
-        4 => twice!(row::decode_message_ref, row::encode_message_ref),
-        5 => twice!(row::decode_outbox_item, row::encode_outbox_item),
-        6 => twice!(row::decode_applied, row::encode_applied),
-        7 => twice!(row::decode_account, row::encode_account),
-        8 => twice!(row::decode_device, row::encode_device),
-        10 => twice!(row::decode_asset, row::encode_asset),
-        11 => twice!(row::decode_storage_usage, row::encode_storage_usage),
-        12 => twice!(row::decode_storage_charge, row::encode_storage_charge),
-        16 => twice!(row::decode_patch, row::encode_patch),
-        17 => twice!(row::decode_change_ref, row::encode_change_ref),
-        18 => check_change_row(data),
-        13 => twice!(row::decode_push_registration, row::encode_push_registration),
-        14 => twice!(row::decode_push_notification, row::encode_push_notification),
-        15 => twice!(row::decode_dead_letter, row::encode_dead_letter),
-        19 => twice!(row::decode_channel_member, row::encode_channel_member),
-        20 => twice!(row::decode_list_head, row::encode_list_head),
-        _ => twice!(row::decode_list_entry, row::encode_list_entry),
-    }
+    let id = ConversationId::from_bytes(&[0; 16]).expect("slot 0 is valid");
+    check_row(data, |it| row::decode_message(id, Seq(1), it), row::encode_message);
+    check_row(data, |it| row::decode_change(id, ChangeNumber(1), it), row::encode_change);
+    check_row(data, row::decode_member_progress, |it| row::encode_member_progress(&it.0, it.1));
+    check_row(data, row::decode_report, |it| row::encode_report(&it.0, it.1));
+    // For these two, the default value has no row.
+    check_row(data, row::decode_settings, |it| row::encode_settings(*it).unwrap_or_default());
+    check_row(data, row::decode_unread_block, |it| {
+        row::encode_unread_block(it.clone()).unwrap_or_default()
+    });
+    check_row(data, row::decode_account, row::encode_account);
+    check_row(data, row::decode_applied, row::encode_applied);
+    check_row(data, row::decode_asset, row::encode_asset);
+    check_row(data, row::decode_block_list_entry, row::encode_block_list_entry);
+    check_row(data, row::decode_blocks, row::encode_blocks);
+    check_row(data, row::decode_chain_checkpoint, row::encode_chain_checkpoint);
+    check_row(data, row::decode_change_ref, row::encode_change_ref);
+    check_row(data, row::decode_channel_author, row::encode_channel_author);
+    check_row(data, row::decode_channel_member, row::encode_channel_member);
+    check_row(data, row::decode_cursor, row::encode_cursor);
+    check_row(data, row::decode_dead_letter, row::encode_dead_letter);
+    check_row(data, row::decode_departure, row::encode_departure);
+    check_row(data, row::decode_device, row::encode_device);
+    check_row(data, row::decode_feed, row::encode_feed);
+    check_row(data, row::decode_group_custom, row::encode_group_custom);
+    check_row(data, row::decode_group_info, row::encode_group_info);
+    check_row(data, row::decode_head, row::encode_head);
+    check_row(data, row::decode_key_backup, row::encode_key_backup);
+    check_row(data, row::decode_list_entry, row::encode_list_entry);
+    check_row(data, row::decode_list_head, row::encode_list_head);
+    check_row(data, row::decode_member, row::encode_member);
+    check_row(data, row::decode_member_history, row::encode_member_history);
+    check_row(data, row::decode_message_ref, row::encode_message_ref);
+    check_row(data, row::decode_name_claim, row::encode_name_claim);
+    check_row(data, row::decode_open_reports, row::encode_open_reports);
+    check_row(data, row::decode_outbox_item, row::encode_outbox_item);
+    check_row(data, row::decode_patch, row::encode_patch);
+    check_row(data, row::decode_push_claim, row::encode_push_claim);
+    check_row(data, row::decode_push_notification, row::encode_push_notification);
+    check_row(data, row::decode_push_registration, row::encode_push_registration);
+    check_row(data, row::decode_receipts, row::encode_receipts);
+    check_row(data, row::decode_revoked_invitations, row::encode_revoked_invitations);
+    check_row(data, row::decode_sender_state, row::encode_sender_state);
+    check_row(data, row::decode_storage_charge, row::encode_storage_charge);
+    check_row(data, row::decode_storage_usage, row::encode_storage_usage);
+    check_row(data, row::decode_upload, row::encode_upload);
+    check_row(data, row::decode_usage, row::encode_usage);
+    check_row(data, row::decode_webhooks, row::encode_webhooks);
+    check_row(data, row::decode_activity, |it| row::encode_activity(*it));
+    check_row(data, row::decode_grant_epoch, |it| row::encode_grant_epoch(*it));
+    check_row(data, row::decode_group_name, |it| row::encode_group_name(*it));
+    check_row(data, row::decode_last_report, |it| row::encode_last_report(*it));
+    check_row(data, row::decode_push_mark, |it| row::encode_push_mark(*it));
+    check_row(data, row::decode_push_user, |it| row::encode_push_user(*it));
+    check_row(data, row::decode_retention, |it| row::encode_retention(*it));
+    check_row(data, row::decode_scrub, |it| row::encode_scrub(*it));
+    check_row(data, row::decode_usage_report, |it| row::encode_usage_report(*it));
 }
