@@ -8,7 +8,7 @@
 
 mod unnumbered;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -41,11 +41,38 @@ pub(crate) struct ExternalClient {
     node: AtomicU8,
     connection_count: AtomicU32,
     outgoing: Mutex<Option<mpsc::Sender<Value>>>,
-    /// Pending sends, by message id.
-    waiters: Mutex<HashMap<String, oneshot::Sender<Value>>>,
+    attempts: Mutex<Attempts>,
     received: Vec<AtomicU64>,
     /// The highest delivered and read seqs reported so far, per conversation.
     last_status: Mutex<HashMap<usize, (u64, u64)>>,
+}
+
+/// Matches responses to attempts. In the JSON protocol, a response names only the message.
+#[derive(Debug, Default)]
+struct Attempts {
+    /// The latest unanswered attempt on this connection, by message id. It may have timed out.
+    unanswered: HashMap<String, oneshot::Sender<Value>>,
+    /// The ids of the messages that have had two attempts unanswered on one connection. A refusal
+    /// of such a message may be the late response to an earlier attempt.
+    overlapping: HashSet<String>,
+}
+
+impl Attempts {
+    /// Returns a receiver for the next response that names this message.
+    fn start(&mut self, id: &str) -> oneshot::Receiver<Value> {
+        let (waiter, response) = oneshot::channel();
+        if self.unanswered.insert(id.to_owned(), waiter).is_some() {
+            self.overlapping.insert(id.to_owned());
+        }
+        response
+    }
+
+    fn respond(&mut self, id: &str, item: &Value) {
+        if let Some(waiter) = self.unanswered.remove(id) {
+            // The waiter may have timed out.
+            let _ = waiter.send(item.clone());
+        }
+    }
 }
 
 /// A workload message. `order` is the harness's counter, which the history uses. `wire_order` is
@@ -94,7 +121,7 @@ impl ExternalClient {
             node: AtomicU8::new(0),
             connection_count: AtomicU32::new(0),
             outgoing: Mutex::default(),
-            waiters: Mutex::default(),
+            attempts: Mutex::default(),
             received: (0..chats).map(|_| AtomicU64::new(0)).collect(),
             last_status: Mutex::default(),
         })
@@ -163,7 +190,7 @@ impl ExternalClient {
         }
         *self.outgoing.lock() = None;
         self.node.store(0, Ordering::Relaxed);
-        self.waiters.lock().clear();
+        self.attempts.lock().unanswered.clear();
         self.shared.recorder.record_observation(
             node,
             OpTransport::Text,
@@ -200,10 +227,7 @@ impl ExternalClient {
                 item["read"] == json!(true),
             );
         }
-        if let Some(waiter) = self.waiters.lock().remove(id) {
-            // The waiter may have timed out.
-            let _ = waiter.send(item);
-        }
+        self.attempts.lock().respond(id, &item);
     }
 
     fn record_delivery(
@@ -278,9 +302,8 @@ impl ExternalClient {
     /// Queues the message on the current connection and returns a receiver for the response, or
     /// `None` if disconnected.
     async fn enqueue(&self, message: &TestMessage) -> Option<oneshot::Receiver<Value>> {
-        let (waiter, response) = oneshot::channel();
         let outgoing = self.outgoing.lock().clone()?;
-        self.waiters.lock().insert(message.id.clone(), waiter);
+        let response = self.attempts.lock().start(&message.id);
         outgoing.send(self.to_json(message)).await.ok()?;
         Some(response)
     }
@@ -431,6 +454,7 @@ impl ExternalClient {
         maybe_stored: bool,
         code: &str,
     ) {
+        let maybe_stored = maybe_stored || self.attempts.lock().overlapping.contains(&message.id);
         let kind = if maybe_stored { OpKind::Info } else { OpKind::Fail };
         self.record_send(self.op_context(*process), kind, message, 0, Some(code));
         if maybe_stored {
@@ -546,6 +570,20 @@ fn parse_response(item: &Value) -> SendResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn attempts_overlap_only_if_one_is_unanswered_when_the_next_starts() {
+        let mut attempts = Attempts::default();
+        drop(attempts.start("answered"));
+        attempts.respond("answered", &json!("refused"));
+        drop(attempts.start("answered"));
+
+        drop(attempts.start("timed-out"));
+        let mut retry = attempts.start("timed-out");
+        attempts.respond("timed-out", &json!("refused"));
+        assert_eq!(retry.try_recv(), Ok(json!("refused")));
+        assert_eq!(attempts.overlapping, HashSet::from(["timed-out".to_owned()]));
+    }
 
     #[test]
     fn unknown_outcome_is_not_parsed_as_definite_refusal() {
