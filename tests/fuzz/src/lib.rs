@@ -1,4 +1,4 @@
-//! Fuzz targets for every decoder that reads bytes from the network or from disk.
+//! Fuzz targets for the decoders that read bytes from the network or from disk.
 //!
 //! A target panics if its decoder panics, or if a decoded value does not survive a round trip
 //! through the encoder. `cargo xtask fuzz` runs coverage-guided fuzzing on the targets. Failing
