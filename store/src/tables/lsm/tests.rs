@@ -303,14 +303,18 @@ fn closing_during_a_merge_keeps_its_steps_and_leaves_no_unused_file() {
     let tables = open(&disk);
     (0..6).for_each(|number| tables.write(numbered_batch(number)).expect("written"));
     assert!(merge_step(&tables).expect("merged"));
-    let merged = Vec::from_iter(tables.tree.current().files().map(|file| file.sst.id()));
+    let file_ids = |tables: &LsmTables| {
+        BTreeSet::from_iter(tables.tree.current().files().map(|file| file.sst.id()))
+    };
 
     let (_, closed) = sync_channel(1);
     tables.tree.merge_until_closed(&closed);
     let names = disk.list().expect("readable");
     let on_disk = BTreeSet::from_iter(names.iter().filter_map(|name| parse_file_name(name)));
-    assert_eq!(on_disk, BTreeSet::from_iter(merged));
-    assert_eq!(all_rows(&open(&disk.power_loss(1))).expect("readable"), rows_after(6));
+    let reopened = open(&disk.power_loss(1));
+    assert_eq!(file_ids(&reopened), file_ids(&tables));
+    assert_eq!(file_ids(&reopened), on_disk);
+    assert_eq!(all_rows(&reopened).expect("readable"), rows_after(6));
 }
 
 #[test]
