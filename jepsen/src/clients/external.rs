@@ -53,7 +53,8 @@ struct Attempts {
     /// The latest unanswered attempt on this connection, by message id. It may have timed out.
     unanswered: HashMap<String, oneshot::Sender<Value>>,
     /// The ids of the messages that have had two attempts unanswered on one connection. A refusal
-    /// of such a message may be the late response to an earlier attempt.
+    /// of such a message may be the late response to an earlier attempt. Never cleared, because
+    /// a refusal can be recorded after its connection has closed.
     overlapping: HashSet<String>,
 }
 
@@ -67,7 +68,7 @@ impl Attempts {
         response
     }
 
-    fn respond(&mut self, id: &str, item: &Value) {
+    fn record_response(&mut self, id: &str, item: &Value) {
         if let Some(waiter) = self.unanswered.remove(id) {
             // The waiter may have timed out.
             let _ = waiter.send(item.clone());
@@ -227,7 +228,7 @@ impl ExternalClient {
                 item["read"] == json!(true),
             );
         }
-        self.attempts.lock().respond(id, &item);
+        self.attempts.lock().record_response(id, &item);
     }
 
     fn record_delivery(
@@ -575,12 +576,12 @@ mod tests {
     fn attempts_overlap_only_if_one_is_unanswered_when_the_next_starts() {
         let mut attempts = Attempts::default();
         drop(attempts.start("answered"));
-        attempts.respond("answered", &json!("refused"));
+        attempts.record_response("answered", &json!("refused"));
         drop(attempts.start("answered"));
 
         drop(attempts.start("timed-out"));
         let mut retry = attempts.start("timed-out");
-        attempts.respond("timed-out", &json!("refused"));
+        attempts.record_response("timed-out", &json!("refused"));
         assert_eq!(retry.try_recv(), Ok(json!("refused")));
         assert_eq!(attempts.overlapping, HashSet::from(["timed-out".to_owned()]));
     }

@@ -315,11 +315,11 @@ impl Tree {
                 }
             };
         }
-        // Otherwise the inputs and outputs of the unsaved steps would both stay until the next start.
+        // Saves the finished steps, so that their input files are deleted and no start repeats them.
         if let Ok(mut writer) = self.lock_writer()
             && let Err(error) = self.commit(&mut writer, self.current())
         {
-            tracing::warn!(%error, "cannot save the tables' last merge; the next start repeats it");
+            tracing::warn!(%error, "cannot finish the tables' merge; the next start cleans up");
         }
     }
 

@@ -167,6 +167,7 @@ impl ClusterStatus {
 
     /// Finds the nodes that respond to the CLI but that other responding nodes do not hear at all.
     /// The reports of a fully isolated node do not count against nodes that still reach a peer.
+    /// Silence between 0.1 and a later version is left to [`Self::incompatible_versions`].
     fn partitions(&self) -> impl Iterator<Item = HealthProblem> {
         let reaches_any =
             |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);

@@ -117,7 +117,7 @@ pub(super) fn row(data: &[u8]) {
     check_row(data, |it| row::decode_change(id, ChangeNumber(1), it), row::encode_change);
     check_row(data, row::decode_member_progress, |it| row::encode_member_progress(&it.0, it.1));
     check_row(data, row::decode_report, |it| row::encode_report(&it.0, it.1));
-    // For these two, the default value has no row.
+    // These two encoders return `None` for the default value, which an empty row decodes to.
     check_row(data, row::decode_settings, |it| row::encode_settings(*it).unwrap_or_default());
     check_row(data, row::decode_unread_block, |it| {
         row::encode_unread_block(it.clone()).unwrap_or_default()

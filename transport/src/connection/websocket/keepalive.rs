@@ -139,7 +139,7 @@ impl KeepAlive {
 /// Returns the last point of this thread's grid that is at most `interval` after `since`.
 fn ping_time(since: Instant, interval: Duration) -> Instant {
     thread_local! {
-        // Not one for the process: each runtime in virtual time has a clock of its own.
+        // Per thread, because each simulation runs on its own thread with its own paused clock.
         static GRID_START: Instant = Instant::now();
     }
     let latest = since + interval;
