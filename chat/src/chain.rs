@@ -19,6 +19,10 @@
 //! hash(body)   = SHA-256( "synod/body/4" common(body) u64(reply to) u64(thread)
 //!                         u64(number of mentions) str(mention)* u8(system) str(custom) )
 //!                                                      if it has custom data or is a system message
+//! hash(body)   = SHA-256( "synod/body/5" common(body) u64(reply to) u64(thread)
+//!                         u64(number of mentions) str(mention)* u8(system) str(custom)
+//!                         u8(mention all) str(url) str(title) str(description) str(image) )
+//!                                                      if it mentions all or has a link preview
 //! digest(body) = SHA-256( "synod/salted/1" salt[16] hash(body)[32] )
 //! chain(0)     = 32 bytes of zero
 //! chain(seq)   = SHA-256( "synod/chain/2" chain(seq - 1) conversation[16] u64(seq) str(sender)
@@ -107,10 +111,12 @@ impl Digest {
     pub fn from_body(body: &Body) -> Self {
         let has_references =
             body.reply_to.is_some() || body.thread.is_some() || !body.mentions.is_empty();
-        let has_extensions = body.custom.is_some() || body.system;
+        let needs_form_5 = body.mention_all || body.link_preview.is_some();
+        let has_extensions = body.custom.is_some() || body.system || needs_form_5;
         let mut hash = Sha256::new();
         hash.update(match (&body.encrypted, has_references) {
             (Some(_), _) => b"synod/body/3",
+            (None, _) if needs_form_5 => b"synod/body/5",
             (None, _) if has_extensions => b"synod/body/4",
             (None, true) => b"synod/body/2",
             (None, false) => b"synod/body/1",
@@ -132,6 +138,15 @@ impl Digest {
                 hash.update([u8::from(body.system)]);
                 hash_str(&mut hash, body.custom.as_ref().map_or("", |custom| custom.as_str()));
             }
+            if needs_form_5 {
+                hash.update([u8::from(body.mention_all)]);
+                let preview = body.link_preview.clone().unwrap_or_default();
+                for text in [&preview.url, &preview.title, &preview.description] {
+                    hash_str(&mut hash, text);
+                }
+                hash.update((preview.image.len() as u64).to_be_bytes());
+                hash.update(&preview.image);
+            }
         }
         Self(hash.finalize())
     }
@@ -143,6 +158,8 @@ impl Digest {
             MessageOp::Edit(_) => (1, ""),
             MessageOp::Delete => (2, ""),
             MessageOp::React(reaction) => (3, reaction.as_str()),
+            MessageOp::Pin(true) => (4, ""),
+            MessageOp::Pin(false) => (5, ""),
         };
         let mut hash = Sha256::new();
         hash.update(b"synod/wish/1");

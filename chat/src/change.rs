@@ -93,15 +93,24 @@ pub enum ChangeKind {
     },
     /// The group's permissions, tags or avatar changed. Clients read the group again.
     Updated,
+    /// A message was pinned or unpinned. A pin also ends, without such a change, when its message is deleted
+    /// or expires.
+    Pinned {
+        /// The message.
+        seq: Seq,
+        /// Whether it is now pinned.
+        pinned: bool,
+    },
 }
 
 impl ChangeKind {
     /// Returns the seq of the affected message, if the change concerns a message.
     pub fn seq(&self) -> Option<Seq> {
         match self {
-            Self::Edited { seq, .. } | Self::Deleted { seq } | Self::Reacted { seq, .. } => {
-                Some(*seq)
-            }
+            Self::Edited { seq, .. }
+            | Self::Deleted { seq }
+            | Self::Reacted { seq, .. }
+            | Self::Pinned { seq, .. } => Some(*seq),
             Self::Renamed { .. }
             | Self::RoleSet { .. }
             | Self::Added { .. }
@@ -193,7 +202,7 @@ impl MessagePatch {
     }
 }
 
-/// A request to edit, delete or react to one message. A client-chosen id makes retries idempotent.
+/// A request to edit, delete, pin or react to one message. A client-chosen id makes retries idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeMessage {
     /// The requesting user.
@@ -217,6 +226,8 @@ pub enum MessageOp {
     Delete,
     /// Sets the user's reaction; an empty string removes it.
     React(String),
+    /// Pins the message for all members, or with `false` unpins it. Needs feature level 3.
+    Pin(bool),
 }
 
 impl MessageOp {
@@ -228,7 +239,7 @@ impl MessageOp {
     pub(crate) fn metadata(&self) -> Option<&MetadataEdit> {
         match self {
             Self::Edit(edit) => Some(&edit.metadata),
-            Self::Delete | Self::React(_) => None,
+            Self::Delete | Self::React(_) | Self::Pin(_) => None,
         }
     }
 }
@@ -323,7 +334,7 @@ pub struct ChangeWriteSet {
     pub change: Arc<Change>,
     /// The deduplication record to store under the device and change id, if the change has an id.
     pub dedup: Option<ChangeDedupRecord>,
-    /// The target message's new patch, if the change concerns a message.
+    /// The target message's new patch, if the change is an edit, a deletion or a reaction.
     pub patch: Option<MessagePatch>,
     /// For an edit: its text is the one that the message had before, and must not be stored again.
     pub keeps_text: bool,

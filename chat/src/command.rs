@@ -121,8 +121,22 @@ pub enum Command {
         /// Usually an emoji.
         reaction: String,
     },
-    /// Edits, deletes or reacts to a message.
+    /// Edits, deletes, pins or reacts to a message.
     Change(ChangeMessage),
+    /// Deletes the history for one member alone. Needs feature level 3.
+    ClearHistory {
+        /// The requesting member.
+        user: UserId,
+        /// The last message to hide from them.
+        up_to: Seq,
+    },
+    /// Sets a member's private mark that the conversation is unread. Needs feature level 3.
+    MarkUnread {
+        /// The requesting member.
+        user: UserId,
+        /// Whether to set the mark or to remove it.
+        marked: bool,
+    },
     /// Deletes content or rows on the cluster's own authority.
     Cleanup(CleanupCommand),
     /// Changes a group's name, custom data or settings.

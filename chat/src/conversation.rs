@@ -19,6 +19,8 @@ mod encryption;
 mod import;
 mod membership;
 mod permissions;
+mod pins;
+mod private;
 mod progress;
 mod retention;
 mod send;
@@ -123,6 +125,9 @@ pub struct ConversationHead {
     /// The digest of a group's avatar, which has a row of its own.
     #[serde(default)]
     pub avatar: Option<Digest>,
+    /// The pinned messages; at most [`PINS_MAX`](crate::limits::PINS_MAX). None is deleted or has expired.
+    #[serde(default)]
+    pub pins: BTreeSet<Seq>,
 }
 
 impl ConversationHead {
@@ -147,6 +152,7 @@ impl ConversationHead {
             managed: None,
             tags: BTreeSet::new(),
             avatar: None,
+            pins: BTreeSet::new(),
         }
     }
 
@@ -161,7 +167,31 @@ impl ConversationHead {
         matches!(&self.kind, ConversationKind::Group { group, .. } if group.as_str() == by.as_str())
     }
 
-    fn first_visible_seq(&self, member: &Member) -> Seq {
+    /// Returns the first seq that `member` may see and that has not expired.
+    pub fn visible_from(&self, member: &Member) -> Seq {
+        self.permitted_from(member).max(self.expired.next())
+    }
+
+    /// Returns the first seq that `member` may see, ignoring expiry.
+    pub fn permitted_from(&self, member: &Member) -> Seq {
+        self.history_start(member).max(member.cleared.unwrap_or_default().next())
+    }
+
+    /// Returns the first seq that a connection of `member` is sent.
+    ///
+    /// In an encrypted conversation this includes the messages that they have deleted for themselves. A device
+    /// that was offline needs the key changes among those to decrypt anything later. It discards the rest.
+    pub fn deliverable_from(&self, member: &Member) -> Seq {
+        if self.encryption.is_some() {
+            self.addressed_from(member)
+        } else {
+            self.visible_from(member)
+        }
+    }
+
+    /// Like [`Self::visible_from`], but as the other members know it: they must not learn that `member` has
+    /// deleted the history. Receipts use this.
+    fn addressed_from(&self, member: &Member) -> Seq {
         self.history_start(member).max(self.expired.next())
     }
 
@@ -242,6 +272,27 @@ pub struct Member {
     /// Another user made them a member, and they have not written here since. Such a membership
     /// does not reveal their presence.
     pub passive: bool,
+    /// Set if they have deleted the conversation for themselves, to the last message that this hides from
+    /// them. Private to the member.
+    #[serde(default)]
+    pub cleared: Option<Seq>,
+    /// They have marked the conversation as unread, and not read it since. Private to the member.
+    #[serde(default)]
+    pub marked_unread: bool,
+}
+
+impl Member {
+    /// Returns a member who has been in the conversation since it was created.
+    pub fn initial(role: Role) -> Self {
+        Self {
+            role,
+            joined_at: Seq(0),
+            joined_change: ChangeNumber(0),
+            passive: false,
+            cleared: None,
+            marked_unread: false,
+        }
+    }
 }
 
 /// The send state of one device in one conversation, used to enforce sender order.
@@ -325,7 +376,7 @@ impl Conversation {
     /// Checks that message `seq` exists, is visible to `user` and has not expired.
     pub(crate) fn check_visible(&self, user: &UserId, seq: Seq) -> Result<(), Refusal> {
         let in_history =
-            self.members.get(user).is_some_and(|member| self.head.history_start(member) <= seq);
+            self.members.get(user).is_some_and(|member| self.head.permitted_from(member) <= seq);
         match in_history && seq <= self.head.last_seq {
             true if seq <= self.head.expired => Err(Refusal::MessageExpired),
             true => Ok(()),
@@ -335,7 +386,7 @@ impl Conversation {
 
     /// Returns the first seq that `user` may see, or `None` for a non-member.
     pub fn visible_from(&self, user: &UserId) -> Option<Seq> {
-        self.members.get(user).map(|member| self.head.first_visible_seq(member))
+        self.members.get(user).map(|member| self.head.visible_from(member))
     }
 
     /// Returns the other user of a direct conversation, which is `user` in a conversation with
@@ -370,7 +421,11 @@ impl Conversation {
         let head = [self.head.last_seq.0, self.head.last_change.0, self.head.expired.0];
         let cursors =
             self.cursors.values().flat_map(|it| [it.delivered.0, it.read.0, it.changes.0]);
-        cursors.chain(head).fold(0, u64::wrapping_add)
+        let private = self
+            .members
+            .values()
+            .flat_map(|it| [it.cleared.map_or(0, |seq| seq.0 + 1), it.marked_unread.into()]);
+        cursors.chain(private).chain(head).fold(0, u64::wrapping_add)
     }
 
     /// Returns an owned summary of how far all members have received and read.
@@ -410,7 +465,7 @@ impl Conversation {
         position: impl Fn(&UserProgress) -> Seq,
     ) -> Vec<&UserId> {
         let has_reached = |(user, member): &(&UserId, &Member)| {
-            self.head.first_visible_seq(member) <= seq && position(&self.user_progress(user)) >= seq
+            self.head.addressed_from(member) <= seq && position(&self.user_progress(user)) >= seq
         };
         self.members.iter().filter(has_reached).map(|(user, _)| user).collect()
     }
@@ -447,6 +502,8 @@ impl Conversation {
         assert_eq!(last_seq == Seq(0), self.head.chain == Chain::default(), "chain and seq agree");
         assert!(!self.head.deleted || self.members.is_empty(), "a deleted group has no members");
         assert!(self.head.expired <= last_seq, "only existing messages expire");
+        let unexpired = self.head.expired.next()..=last_seq;
+        assert!(self.head.pins.iter().all(|seq| unexpired.contains(seq)), "a pin has a message");
         assert!(self.head.imported <= last_seq, "only existing messages are imported");
         self.head.encryption.iter().for_each(|encryption| encryption.assert_invariants(&self.head));
         let last_change = self.head.last_change;
@@ -581,8 +638,26 @@ fn dispatch(
         Command::Confirm { user, device, seq, read, hidden, unreadable } => {
             if_exists(state, |conversation| {
                 let read = confirm::ReadMode::from_flags(read, hidden);
-                confirm::confirm(conversation, &user, device, seq, read, &unreadable, prefetched)
+                let mut applied = confirm::confirm(
+                    conversation,
+                    &user,
+                    device,
+                    seq,
+                    read,
+                    &unreadable,
+                    prefetched,
+                );
+                if read.is_read() && matches!(applied.outcome, Outcome::Accepted(_)) {
+                    private::unmark_after_read(conversation, &user, &mut applied);
+                }
+                applied
             })
+        }
+        Command::ClearHistory { user, up_to } => {
+            if_exists(state, |conversation| private::clear_history(conversation, &user, up_to))
+        }
+        Command::MarkUnread { user, marked } => {
+            if_exists(state, |conversation| private::mark_unread(conversation, &user, marked))
         }
         Command::ConfirmInBackground { user, device, seq } => if_exists(state, |conversation| {
             confirm::confirm_in_background(conversation, &user, device, seq, prefetched)
@@ -705,8 +780,8 @@ fn assert_change(before: &HeadBefore, after: &ConversationHead, applied: &ApplyR
     assert!(applied.writes.head && applied.writes.message.is_none());
     assert_eq!(
         writes.patch.is_some(),
-        change.kind.seq().is_some(),
-        "only message changes write a patch"
+        change.kind.seq().is_some() && !matches!(change.kind, crate::ChangeKind::Pinned { .. }),
+        "only edits, deletions and reactions write a patch"
     );
     let deleted = matches!(change.kind, crate::change::ChangeKind::Deleted { .. });
     assert_eq!(writes.erased_message.is_some(), deleted, "only deletions erase");

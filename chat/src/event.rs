@@ -145,6 +145,17 @@ pub struct WriteSet {
     pub cursor: Option<DeviceId>,
     /// The user whose [`MemberHistory`](crate::MemberHistory) changed.
     pub member_history: Option<UserId>,
+    /// The member who changed something that only they can see, and the new values.
+    pub private: Option<(UserId, PrivateChange)>,
+}
+
+/// The private fields of a [`Member`](crate::Member) after one of them has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct PrivateChange {
+    /// See [`Member::cleared`](crate::Member::cleared).
+    pub cleared: Option<Seq>,
+    /// See [`Member::marked_unread`](crate::Member::marked_unread).
+    pub marked_unread: bool,
 }
 
 /// The rows to write when messages expire.

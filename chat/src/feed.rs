@@ -197,6 +197,7 @@ pub fn conversation_events(
         ChangeKind::Removed { .. }
         | ChangeKind::Renamed { .. }
         | ChangeKind::RetentionSet { .. }
+        | ChangeKind::Pinned { .. }
         | ChangeKind::Updated => {}
     }
 }

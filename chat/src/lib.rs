@@ -89,7 +89,8 @@ pub use conversation::{
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{
-    ApplyResult, Event, ExpiryWriteSet, ListTarget, MemberDeparture, OutboxOp, WriteSet,
+    ApplyResult, Event, ExpiryWriteSet, ListTarget, MemberDeparture, OutboxOp, PrivateChange,
+    WriteSet,
 };
 pub use feed::{EventSubject, EventType, FeedEvent, UserSummary, conversation_events, user_event};
 pub use fingerprint::{Fingerprint, MessageIdHash};
@@ -99,7 +100,7 @@ pub use key_backup::{
     BackupEntryId, BackupEntryWrite, BackupKeyId, BackupSize, KeyBackup, KeyBackupCommand,
     KeyBackupState, apply_key_backup,
 };
-pub use message::{Attachment, Body, Message};
+pub use message::{Attachment, Body, LinkPreview, Message};
 pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group_id};
 pub use name::{GroupOrigin, NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
 pub use number::{ChangeNumber, Epoch, GrantEpoch, OrderNumber, Seq, Timestamp};
@@ -117,9 +118,9 @@ pub use unreadable::{UnreadableRanges, UnreadableRangesError};
 pub use user::{
     AccountOrigin, AccountState, AccountUpdate, Adder, AddressDigest, BlockListEntry, Cleanup,
     ConversationListEntry, Device, EntryFlags, EntrySummary, IssuerName, ListFlag, ListHead,
-    ListIndex, ListStart, ListVersion, PushWriteSet, SummaryUpdate, UndatedToken, UndatedTokens,
-    UnreadTotal, UnsolicitedCount, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet,
-    WakeId, apply_user, avatar_digest, last_activity,
+    ListIndex, ListStart, ListVersion, NotificationLevel, PushWriteSet, SummaryUpdate,
+    UndatedToken, UndatedTokens, UnreadTotal, UnsolicitedCount, User, UserApplyResult, UserCommand,
+    UserEvent, UserWriteSet, WakeId, apply_user, avatar_digest, last_activity,
 };
 pub use webhook::{
     WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,

@@ -87,6 +87,17 @@ pub const ATTACHMENT_BYTES_MAX: usize =
 /// group.
 pub const MENTIONS_MAX: usize = 64;
 
+/// Maximum number of pinned messages in a conversation. Their seqs are in its head, which every message
+/// rewrites.
+pub const PINS_MAX: usize = 50;
+
+/// Maximum length of a link preview's URL, in bytes.
+pub const PREVIEW_URL_BYTES_MAX: usize = 2048;
+/// Maximum length of a link preview's title, and of its description, in bytes.
+pub const PREVIEW_TEXT_BYTES_MAX: usize = 512;
+/// Maximum size of a link preview's image. It is stored in the message, so it is only a thumbnail.
+pub const PREVIEW_IMAGE_BYTES_MAX: usize = 8 << 10;
+
 /// Maximum number of edits per message. Each is retained until the message is deleted, and one row
 /// lists all their change numbers.
 pub const EDITS_MAX: usize = 64;
@@ -219,6 +230,9 @@ const _: () = assert!(
     TEXT_BYTES_MAX
         + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX
         + CUSTOM_BYTES_MAX
+        + PREVIEW_URL_BYTES_MAX
+        + 2 * PREVIEW_TEXT_BYTES_MAX
+        + PREVIEW_IMAGE_BYTES_MAX
         + CLIENT_TIMESTAMP_BYTES_MAX
         + MESSAGE_ID_BYTES_MAX
         + (MENTIONS_MAX + 2) * ID_BYTES_MAX

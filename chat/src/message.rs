@@ -27,6 +27,28 @@ pub struct Attachment {
     pub size: u64,
 }
 
+/// Describes a page that a message links to. The sender supplies it, so that readers need not contact the
+/// site. Nothing proves that the page really says this.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkPreview {
+    /// The page's address, which starts with `http://` or `https://`.
+    pub url: String,
+    /// Its title, or empty.
+    pub title: String,
+    /// A summary of it, or empty.
+    pub description: String,
+    /// A thumbnail in PNG, JPEG or WebP format, or empty.
+    #[serde(with = "serde_bytes")]
+    pub image: Vec<u8>,
+}
+
+impl LinkPreview {
+    /// Returns the size of all fields in bytes.
+    pub fn byte_len(&self) -> usize {
+        self.url.len() + self.title.len() + self.description.len() + self.image.len()
+    }
+}
+
 /// The content of a message, as supplied by the client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Body {
@@ -48,6 +70,12 @@ pub struct Body {
     pub thread: Option<Seq>,
     /// The mentioned users. A stored message has only those who were members when it was accepted.
     pub mentions: BTreeSet<UserId>,
+    /// Whether it mentions every member, as `@all` does. No edit changes this. Needs feature level 3.
+    #[serde(default)]
+    pub mention_all: bool,
+    /// A preview of a link in the text. No edit changes it. Needs feature level 3.
+    #[serde(default)]
+    pub link_preview: Option<Box<LinkPreview>>,
     /// The application's own data.
     pub custom: Option<CustomData>,
     /// Whether this is a notice from the application. Only its backend may set it.
@@ -61,7 +89,7 @@ pub struct Body {
 
 impl Body {
     /// Returns the hash by which bodies are compared. It covers the text, attachments, references,
-    /// mentions, custom data, system flag and encrypted payload, but not the client's timestamp or
+    /// mentions, link preview, custom data, system flag and encrypted payload, but not the client's timestamp or
     /// the salt. It is unsalted, so
     /// it must not be served or outlive the content: see [`Message::digest`].
     pub fn digest(&self) -> Digest {
@@ -96,7 +124,7 @@ impl Body {
         paths.filter_map(|path| AssetId::from_path(path)?.ok())
     }
 
-    /// Returns the payload size in bytes: text, attachments, custom data and encrypted payload.
+    /// Returns the payload size in bytes: text, attachments, link preview, custom data and encrypted payload.
     pub fn byte_len(&self) -> usize {
         let uris: usize = self.attachment_uris.iter().map(String::len).sum();
         let files: usize =
@@ -104,6 +132,7 @@ impl Body {
         self.text.len()
             + uris
             + files
+            + self.link_preview.as_ref().map_or(0, |preview| preview.byte_len())
             + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
             + self.encrypted.as_ref().map_or(0, |payload| payload.byte_len())
     }

@@ -167,6 +167,8 @@ refusals! {
     TooManyReactions { limit: u64 } = "too_many_reactions",
     /// A message can be edited at most `limit` times.
     TooManyEdits { limit: u64 } = "too_many_edits",
+    /// A conversation can have at most `limit` pinned messages.
+    TooManyPins { limit: u64 } = "too_many_pins",
     /// A message can mention at most `limit` users.
     TooManyMentions { limit: u64 } = "too_many_mentions",
     /// The asset does not exist or was deleted.

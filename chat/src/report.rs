@@ -54,6 +54,9 @@ pub struct ReportContext {
     pub custom: Option<CustomData>,
     /// The mentioned users, including edits.
     pub mentions: BTreeSet<UserId>,
+    /// The preview of a link.
+    #[serde(default)]
+    pub link_preview: Option<Box<crate::LinkPreview>>,
     /// Each user's reaction.
     pub reactions: BTreeMap<UserId, String>,
 }

@@ -6,9 +6,9 @@
 use crate::limits::{
     ATTACHMENTS_MAX, AVATAR_BYTES_MAX, CHANNEL_BATCH_MAX, CLIENT_TIMESTAMP_BYTES_MAX,
     HANDSHAKE_BYTES_MAX, HOLDERS_MAX, KEY_PACKAGE_BYTES_MAX, MEDIA_TYPE_BYTES_MAX, MEMBERS_MAX,
-    MENTIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, PUSH_TOKEN_BYTES_MAX,
-    REACTION_BYTES_MAX, REASON_BYTES_MAX, REPORT_REASON_BYTES_MAX, START_SEQS_MAX, TEXT_BYTES_MAX,
-    URI_BYTES_MAX,
+    MENTIONS_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, PREVIEW_IMAGE_BYTES_MAX,
+    PREVIEW_TEXT_BYTES_MAX, PREVIEW_URL_BYTES_MAX, PUSH_TOKEN_BYTES_MAX, REACTION_BYTES_MAX,
+    REASON_BYTES_MAX, REPORT_REASON_BYTES_MAX, START_SEQS_MAX, TEXT_BYTES_MAX, URI_BYTES_MAX,
 };
 use crate::{
     AssetCommand, Body, CleanupCommand, Command, MessageOp, PushCommand, PushTarget, Refusal,
@@ -32,7 +32,7 @@ impl Command {
                     check_optional(edit.text.as_deref(), TEXT_BYTES_MAX)
                 }
                 MessageOp::React(reaction) => check_bytes(reaction.len(), REACTION_BYTES_MAX),
-                MessageOp::Delete => Ok(()),
+                MessageOp::Delete | MessageOp::Pin(_) => Ok(()),
             },
             Self::CreateGroup { name, owner, members, channel, settings, group, .. } => {
                 check_settings(settings)?;
@@ -71,6 +71,8 @@ impl Command {
             | Self::MarkExpired { .. }
             | Self::Expire { .. }
             | Self::ConfirmChanges { .. }
+            | Self::ClearHistory { .. }
+            | Self::MarkUnread { .. }
             | Self::Confirm { .. }
             | Self::ConfirmInBackground { .. } => Ok(()),
         }
@@ -124,7 +126,7 @@ impl UserCommand {
             | Self::WakeEntry { .. }
             | Self::DiscardSummary { .. }
             | Self::RemoveFromList { .. }
-            | Self::SetMuted { .. }
+            | Self::SetNotifications { .. }
             | Self::SetListFlag { .. }
             | Self::RecordParticipation { .. }
             | Self::Rewind { .. }
@@ -180,6 +182,11 @@ fn check_body(body: &Body) -> Result<(), Refusal> {
     check(body.attachment_uris.len(), ATTACHMENTS_MAX)
         .map_err(|limit| Refusal::TooManyAttachments { limit })?;
     check_mentions(body.mentions.len())?;
+    if let Some(preview) = &body.link_preview {
+        check_bytes(preview.url.len(), PREVIEW_URL_BYTES_MAX)?;
+        check_bytes(preview.title.len().max(preview.description.len()), PREVIEW_TEXT_BYTES_MAX)?;
+        check_bytes(preview.image.len(), PREVIEW_IMAGE_BYTES_MAX)?;
+    }
     body.attachment_uris.iter().try_for_each(|uri| check_bytes(uri.len(), URI_BYTES_MAX))
 }
 

@@ -18,8 +18,12 @@ pub const UNREAD_BLOCK_SEQS: u64 = 32;
 const HASH_BYTES: usize = 6;
 /// An item starts with the offset of its seq in the block, and the number of its mentions.
 const ITEM_HEADER_BYTES: usize = 2;
+/// This bit of that number is set if the message mentions all members. So `@all` takes no space, however
+/// many members there are.
+const MENTIONS_ALL: u8 = 0x80;
 
-const _: () = assert!(UNREAD_BLOCK_SEQS <= 256 && crate::limits::MENTIONS_MAX < 256);
+const _: () =
+    assert!(UNREAD_BLOCK_SEQS <= 256 && crate::limits::MENTIONS_MAX < MENTIONS_ALL as usize);
 
 /// A user's unread messages in one conversation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +32,16 @@ pub struct Unread {
     pub count: u64,
     /// The count stopped at a limit, so there may be more.
     pub is_capped: bool,
+    /// The user has [marked](crate::Member::marked_unread) the conversation as unread.
+    #[serde(default)]
+    pub is_marked: bool,
+}
+
+impl Unread {
+    /// Returns whether a list shows the conversation as unread.
+    pub fn is_shown(self) -> bool {
+        self.count > 0 || self.is_marked
+    }
 }
 
 /// The first 48 bits of the SHA-256 of a user id.
@@ -76,9 +90,14 @@ impl UnreadItem<'_> {
         self.0[ITEM_HEADER_BYTES..].starts_with(&user.0)
     }
 
-    /// Returns whether the message mentions `user`.
+    /// Returns whether the message mentions `user`, by name or with all members.
     pub fn mentions(self, user: UserHash) -> bool {
-        self.0[ITEM_HEADER_BYTES..].chunks(HASH_BYTES).skip(1).any(|hash| hash == user.0)
+        let mut named = self.0[ITEM_HEADER_BYTES..].chunks(HASH_BYTES).skip(1);
+        self.mentions_all() || named.any(|hash| hash == user.0)
+    }
+
+    fn mentions_all(self) -> bool {
+        self.0[1] & MENTIONS_ALL != 0
     }
 }
 
@@ -103,7 +122,7 @@ impl UnreadBlock {
     pub fn items(&self) -> impl Iterator<Item = UnreadItem<'_>> {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
-            let hashes = 1 + usize::from(*rest.get(1)?);
+            let hashes = 1 + usize::from(*rest.get(1)? & !MENTIONS_ALL);
             let (item, after) = rest.split_at_checked(ITEM_HEADER_BYTES + hashes * HASH_BYTES)?;
             rest = after;
             Some(UnreadItem(item))
@@ -113,7 +132,8 @@ impl UnreadBlock {
     /// Appends `message`, which follows all others of the block, unless it notifies nobody.
     pub fn push(&mut self, message: &Message) {
         if message.has_content() && !message.body.is_silent() {
-            self.push_item(message.seq, &UserHash::new(&message.sender).0, &message.body.mentions);
+            let (sender, body) = (UserHash::new(&message.sender), &message.body);
+            self.push_item(message.seq, sender, &body.mentions, body.mention_all);
         }
     }
 
@@ -127,16 +147,17 @@ impl UnreadBlock {
     pub fn set_mentions(&mut self, seq: Seq, mentions: &BTreeSet<UserId>) {
         for item in std::mem::take(self).items() {
             match item.seq(Self::number_of(seq)) == seq {
-                true => self.push_item(seq, &item.0[ITEM_HEADER_BYTES..][..HASH_BYTES], mentions),
+                true => self.push_item(seq, item.sender(), mentions, item.mentions_all()),
                 false => self.0.extend(item.0),
             }
         }
     }
 
-    fn push_item(&mut self, seq: Seq, sender: &[u8], mentions: &BTreeSet<UserId>) {
-        let count = u8::try_from(mentions.len()).unwrap_or(u8::MAX);
-        self.0.extend([(seq.0 % UNREAD_BLOCK_SEQS) as u8, count]);
-        self.0.extend(sender);
+    fn push_item(&mut self, seq: Seq, sender: UserHash, mentions: &BTreeSet<UserId>, all: bool) {
+        let count = mentions.len().min(crate::limits::MENTIONS_MAX) as u8;
+        let flag = if all { MENTIONS_ALL } else { 0 };
+        self.0.extend([(seq.0 % UNREAD_BLOCK_SEQS) as u8, count | flag]);
+        self.0.extend(sender.0);
         self.0.extend(mentions.iter().take(count.into()).flat_map(|user| UserHash::new(user).0));
     }
 }

@@ -27,7 +27,8 @@ pub use block_list::BlockListEntry;
 pub use cleanup::Cleanup;
 pub use conversation_list::{
     Adder, ConversationListEntry, EntryFlags, EntrySummary, ListFlag, ListHead, ListIndex,
-    ListStart, ListVersion, SummaryUpdate, UnreadTotal, UnsolicitedCount, WakeId, last_activity,
+    ListStart, ListVersion, NotificationLevel, SummaryUpdate, UnreadTotal, UnsolicitedCount,
+    WakeId, last_activity,
 };
 pub use profile::{AccountUpdate, IssuerName, avatar_digest};
 pub use push::PushWriteSet;
@@ -328,13 +329,13 @@ pub enum UserCommand {
         /// the user again. 0 removes it unconditionally.
         left: ChangeNumber,
     },
-    /// Mutes or unmutes a conversation in the list.
-    SetMuted {
+    /// Sets which messages of a listed conversation notify the user.
+    SetNotifications {
         /// The conversation.
         conversation: ConversationId,
-        /// Whether to mute it.
-        muted: bool,
-        /// The conversation's last seq. After unmuting, only later messages cause notifications.
+        /// The new level. [`NotificationLevel::Mentions`] needs feature level 3.
+        level: NotificationLevel,
+        /// The conversation's last seq. If the level rises, only later messages cause notifications.
         last_seq: Seq,
     },
     /// Pins or archives a conversation on the user's list, or undoes that.
@@ -542,8 +543,11 @@ pub enum UserEvent {
         /// The removed conversation.
         conversation: ConversationId,
     },
-    /// A conversation was pinned, archived or muted, or that was undone.
+    /// A conversation was pinned or archived, that was undone, or its notification level was set.
     FlagsChanged(EntryFlags),
+    /// The user has deleted a conversation's history for themselves, or their mark that it is unread has
+    /// changed. The conversation's shard publishes this, and not the user's.
+    PrivateChange(ConversationId, crate::PrivateChange),
     /// The list has learnt that some device may lack something in a conversation: a summary says so,
     /// or a dormant entry was woken.
     BacklogListed {
@@ -576,7 +580,7 @@ impl UserCommand {
             | Self::WakeEntry { conversation, .. }
             | Self::DiscardSummary { conversation }
             | Self::RemoveFromList { conversation, .. }
-            | Self::SetMuted { conversation, .. }
+            | Self::SetNotifications { conversation, .. }
             | Self::SetListFlag { conversation, .. }
             | Self::RecordParticipation { conversation }
             | Self::Rewind { conversation, .. } => [*conversation].into(),
@@ -731,8 +735,8 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::RemoveFromList { conversation, left } => {
             conversation_list::remove(user, at, *conversation, *left)
         }
-        UserCommand::SetMuted { conversation, muted, last_seq } => {
-            conversation_list::set_muted(user, at, *conversation, *muted, *last_seq)
+        UserCommand::SetNotifications { conversation, level, last_seq } => {
+            conversation_list::set_notifications(user, at, *conversation, *level, *last_seq)
         }
         UserCommand::SetListFlag { conversation, flag, on } => {
             conversation_list::set_flag(user, at, *conversation, *flag, *on)

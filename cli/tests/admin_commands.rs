@@ -73,6 +73,7 @@ fn an_operator_changes_settings(cluster: &TestCluster<'_>) {
     for (name, text, value) in [
         ("open_registration", "true", json!(true)),
         ("push_content", "true", json!(true)),
+        ("link_previews", "true", json!(true)),
         ("start_direct", "\"backend\"", json!("backend")),
         ("start_encryption", "nobody", json!("nobody")),
         ("set_profile", "backend", json!("backend")),

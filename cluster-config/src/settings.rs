@@ -81,6 +81,9 @@ pub struct Settings {
     /// Whether a push notification carries the sender's name, a preview and the badge count.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub push_content: bool,
+    /// Whether nodes fetch linked pages, to make previews for senders.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub link_previews: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -127,6 +130,7 @@ impl Default for Settings {
             upgrade_automatic: true,
             user_search: false,
             push_content: false,
+            link_previews: false,
         }
     }
 }
@@ -173,6 +177,8 @@ pub enum Setting {
     LeaderZone(Option<String>),
     /// See [`Settings::set_profile`]; [`Policy::Anyone`] or [`Policy::Backend`]. Needs feature level 3.
     SetProfile(Policy),
+    /// See [`Settings::link_previews`]. Needs feature level 3.
+    LinkPreviews(bool),
 }
 
 impl Setting {
@@ -197,6 +203,7 @@ impl Setting {
             Setting::UpgradeAutomatic(_) => "upgrade_automatic",
             Setting::UserSearch(_) => "user_search",
             Setting::PushContent(_) => "push_content",
+            Setting::LinkPreviews(_) => "link_previews",
             Setting::LeaderZone(_) => "leader_zone",
         }
     }
@@ -241,6 +248,7 @@ impl Setting {
             | Setting::Rebalance(_)
             | Setting::UserSearch(_)
             | Setting::PushContent(_)
+            | Setting::LinkPreviews(_)
             | Setting::UpgradeAutomatic(_) => true,
         }
     }
@@ -274,6 +282,7 @@ impl fmt::Display for Setting {
             | Setting::Rebalance(on)
             | Setting::UserSearch(on)
             | Setting::PushContent(on)
+            | Setting::LinkPreviews(on)
             | Setting::UpgradeAutomatic(on) => write!(out, "{on}"),
             Setting::LeaderZone(zone) => out.write_str(zone.as_deref().unwrap_or_default()),
         }
@@ -312,6 +321,7 @@ impl Settings {
             Setting::UpgradeAutomatic(on) => self.upgrade_automatic = on,
             Setting::UserSearch(on) => self.user_search = on,
             Setting::PushContent(on) => self.push_content = on,
+            Setting::LinkPreviews(on) => self.link_previews = on,
             Setting::LeaderZone(zone) => self.leader_zone = zone,
         }
     }

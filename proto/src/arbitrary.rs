@@ -144,7 +144,12 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
     let custom = any::<u64>().prop_map(|number| {
         chat::CustomData::parse(&format!(r#"{{"n":{number}}}"#)).expect("a small object")
     });
-    let extras = (proptest::option::of(custom), any::<bool>());
+    let preview = (text(30), text(30), text(30), proptest::collection::vec(any::<u8>(), 0..9))
+        .prop_map(|(url, title, description, image)| {
+            Box::new(chat::LinkPreview { url, title, description, image })
+        });
+    let extras =
+        (proptest::option::of(custom), any::<bool>(), any::<bool>(), proptest::option::of(preview));
     (text(300), text(30), attached, reference(), reference(), mentions, sealed, extras).prop_map(
         |(text, client_timestamp, attached, reply_to, thread, mentions, sealed, extras)| Body {
             text,
@@ -157,6 +162,8 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
             mentions,
             custom: extras.0,
             system: extras.1,
+            mention_all: extras.2,
+            link_preview: extras.3,
             encrypted: sealed,
             salt: chat::Salt::default(),
         },
@@ -207,6 +214,8 @@ pub(crate) fn change_kind() -> impl Strategy<Value = ChangeKind> {
         (seq(), text(8)).prop_map(|(seq, reaction)| ChangeKind::Reacted { seq, reaction }),
         text(20).prop_map(|name| ChangeKind::Renamed { name }),
         Just(ChangeKind::Updated),
+        (any::<u64>(), any::<bool>())
+            .prop_map(|(seq, pinned)| ChangeKind::Pinned { seq: Seq(seq), pinned }),
         (user(), role()).prop_map(|(member, role)| ChangeKind::RoleSet { member, role }),
         members.prop_map(|members| ChangeKind::Added { members }),
         retention().prop_map(|retention| ChangeKind::RetentionSet { retention }),

@@ -81,6 +81,9 @@ impl From<&ChangeKind> for frames::ChangeKind {
             ChangeKind::RetentionSet { retention } => {
                 Wire::RetentionSet(frames::RetentionSet { seconds: retention_to_wire(*retention) })
             }
+            ChangeKind::Pinned { seq, pinned } => {
+                Wire::Pinned(frames::Pinned { seq: seq.0, pinned: *pinned })
+            }
             ChangeKind::Updated => Wire::Updated(frames::GroupUpdated {}),
             ChangeKind::Removed { member, promoted } => Wire::Removed(frames::Removed {
                 member: name(member),
@@ -121,6 +124,7 @@ pub(crate) fn kind(
         Wire::RetentionSet(set) => {
             ChangeKind::RetentionSet { retention: retention_from_wire(set.seconds) }
         }
+        Wire::Pinned(pin) => ChangeKind::Pinned { seq: Seq(pin.seq), pinned: pin.pinned },
         Wire::Updated(_) => ChangeKind::Updated,
         Wire::Removed(removed) => ChangeKind::Removed {
             member: convert::user(field, &removed.member)?,

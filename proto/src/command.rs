@@ -253,6 +253,8 @@ impl Command {
                 | chat::Command::Cleanup(_)
                 | chat::Command::MarkExpired { .. }
                 | chat::Command::Expire { .. }
+                | chat::Command::ClearHistory { .. }
+                | chat::Command::MarkUnread { .. }
                 | chat::Command::ConfirmChanges { .. }
                 | chat::Command::ConfirmInBackground { .. }
                 | chat::Command::Confirm { .. } => false,

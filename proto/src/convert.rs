@@ -88,6 +88,8 @@ pub(crate) fn body(
         thread: optional_seq(body.thread),
         custom: custom_field("body.custom", &body.custom)?,
         system: body.system,
+        mention_all: body.mention_all,
+        link_preview: body.link_preview.map(|preview| Box::new(preview.into())),
         encrypted: body.sealed.map(encrypted::from_wire).transpose()?,
         salt: Salt::default(),
     })
@@ -173,6 +175,20 @@ impl From<chat::Attachment> for frames::Attachment {
     }
 }
 
+impl From<frames::LinkPreview> for chat::LinkPreview {
+    fn from(preview: frames::LinkPreview) -> Self {
+        let frames::LinkPreview { url, title, description, image } = preview;
+        Self { url, title, description, image: image.into() }
+    }
+}
+
+impl From<chat::LinkPreview> for frames::LinkPreview {
+    fn from(preview: chat::LinkPreview) -> Self {
+        let chat::LinkPreview { url, title, description, image } = preview;
+        Self { url, title, description, image: image.into() }
+    }
+}
+
 impl From<Body> for frames::MessageBody {
     fn from(body: Body) -> frames::MessageBody {
         frames::MessageBody {
@@ -187,6 +203,8 @@ impl From<Body> for frames::MessageBody {
             custom: custom_text(body.custom.as_ref()).to_owned(),
             system: body.system,
             relation: None,
+            mention_all: body.mention_all,
+            link_preview: body.link_preview.map(|preview| (*preview).into()),
             sealed: body.encrypted.map(|sealed| Arc::unwrap_or_clone(sealed).into()),
         }
     }

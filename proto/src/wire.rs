@@ -99,6 +99,15 @@ pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
     }
     string(out, 13, crate::convert::custom_text(body.custom.as_ref()));
     boolean(out, 14, body.system);
+    boolean(out, 16, body.mention_all);
+    if let Some(preview) = &body.link_preview {
+        nested(out, 17, |out| {
+            string(out, 1, &preview.url);
+            string(out, 2, &preview.title);
+            string(out, 3, &preview.description);
+            bytes(out, 4, &preview.image);
+        });
+    }
     if let Some(sealed) = &body.encrypted {
         nested(out, 20, |out| crate::encrypted::write(out, sealed));
     }
@@ -109,7 +118,8 @@ pub(crate) fn body_capacity(body: &chat::Body) -> usize {
     let uris: usize = body.attachment_uris.iter().map(|uri| uri.len() + 4).sum();
     let sealed = body.encrypted.as_ref().map_or(0, |sealed| sealed.byte_len());
     let custom = crate::convert::custom_text(body.custom.as_ref()).len();
-    body.text.len() + body.client_timestamp.len() + uris + custom + sealed + 256
+    let preview = body.link_preview.as_ref().map_or(0, |preview| preview.byte_len());
+    body.text.len() + body.client_timestamp.len() + uris + preview + custom + sealed + 256
 }
 
 #[cfg(test)]

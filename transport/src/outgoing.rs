@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use hyper::header::{HeaderValue, RETRY_AFTER};
+use hyper::header::{CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
 use hyper::{Method, Uri, Version};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use lru::LruCache;
@@ -67,12 +67,16 @@ pub struct Request {
 }
 
 /// A response from a third-party server.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Response {
     /// HTTP status code.
     pub status: u16,
     /// The `Retry-After` header, if it is given in seconds.
     pub retry_after: Option<Duration>,
+    /// The `Content-Type` header.
+    pub content_type: Option<String>,
+    /// The `Location` header, as it was sent. A caller that follows it makes a new request, which is checked too.
+    pub location: Option<String>,
     /// The body, truncated to the size limit.
     pub body: Bytes,
 }
@@ -239,6 +243,15 @@ impl Client {
         }
     }
 
+    /// Sends a GET request with the headers of `request`, and reads the first `bytes_max` bytes of the response,
+    /// within 10 s.
+    ///
+    /// # Errors
+    /// See [`Error`]. HTTP error statuses are returned as responses, not errors.
+    pub async fn get(&self, request: Request, bytes_max: usize) -> Result<Response, Error> {
+        self.execute(Method::GET, request, bytes_max).await
+    }
+
     async fn execute(
         &self,
         method: Method,
@@ -315,13 +328,21 @@ async fn read_response(mut response: reqwest::Response, bytes_max: usize) -> Res
     let seconds = |value: &HeaderValue| value.to_str().ok()?.parse().ok();
     let retry_after =
         response.headers().get(RETRY_AFTER).and_then(seconds).map(Duration::from_secs);
+    let text = |name| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
+    let (content_type, location) = (text(CONTENT_TYPE), text(LOCATION));
     let mut body = BytesMut::new();
     while body.len() < bytes_max
         && let Ok(Some(chunk)) = response.chunk().await
     {
         body.extend_from_slice(&chunk[..chunk.len().min(bytes_max - body.len())]);
     }
-    Response { status: response.status().as_u16(), retry_after, body: body.freeze() }
+    Response {
+        status: response.status().as_u16(),
+        retry_after,
+        content_type,
+        location,
+        body: body.freeze(),
+    }
 }
 
 #[cfg(test)]

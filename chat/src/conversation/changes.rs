@@ -1,4 +1,4 @@
-//! Applies edits, deletions and reactions to messages.
+//! Applies edits, deletions, reactions and pins to messages.
 //!
 //! As for sends, the order of the checks is part of the replicated behaviour and must not change:
 //!
@@ -9,14 +9,14 @@
 //! 4. A deleted message stays deleted. A second deletion is a duplicate of the first.
 //! 5. Only the sender may edit, and a system message only from their backend device. Each operation
 //!    needs its [`Permission`], except for taking back a reaction.
-//! 6. The numbers of edits and reactions are limited.
+//! 6. The numbers of edits, reactions and pins are limited.
 //! 7. In an encrypted conversation, plaintext edits and reactions are refused and handshakes cannot
-//!    be deleted.
+//!    be deleted or pinned.
 
 use std::sync::Arc;
 
 use super::blocks::check_not_blocked;
-use super::{Conversation, Permission, Permissions, channel, outcome_only};
+use super::{Conversation, Permission, Permissions, channel, outcome_only, pins};
 use crate::chain::Digest;
 use crate::change::{
     Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageEdit, MessageOp,
@@ -91,6 +91,7 @@ pub fn missing_target_part(
     match channel::with_members(conversation, prefetched, |it| check(it, command, prefetched)) {
         Err(Stop::Decided(_)) => None,
         Err(Stop::Missing(part)) => Some(part),
+        Ok(()) if matches!(command.op, MessageOp::Pin(_)) => None,
         Ok(()) if matches!(command.op, MessageOp::React(_)) => {
             prefetched.patch().is_none().then_some(TargetPart::Patch)
         }
@@ -112,6 +113,9 @@ pub(super) fn apply_op(
     }
     let digest = Some(Digest::from_op(command.seq, &command.op));
     let ChangeMessage { by, seq, op, .. } = command;
+    if let MessageOp::Pin(pinned) = *op {
+        return pins::set(conversation, id, at, by, *seq, pinned);
+    }
     accept(conversation, id, at, CheckedChange { by, seq: *seq, op, digest }, prefetched)
 }
 
@@ -212,6 +216,7 @@ fn check_op(
             conversation.authorize(by, Permission::Delete)
         }
         MessageOp::Delete => conversation.authorize(by, Permission::Moderate),
+        MessageOp::Pin(_) => conversation.authorize(by, Permission::Pin),
         MessageOp::React(reaction) if reaction.is_empty() => Ok(()),
         MessageOp::React(_) => match &patch.only_reactors {
             Some(users) if !users.contains(by) => {
@@ -232,8 +237,10 @@ fn check_encrypted_op(
 ) -> Result<(), Stop> {
     match &command.op {
         _ if conversation.head.encryption.is_none() => Ok(()),
-        MessageOp::Delete if prefetched.header()?.is_handshake => Err(Refusal::NotAllowed.into()),
-        MessageOp::Delete => Ok(()),
+        MessageOp::Delete | MessageOp::Pin(_) if prefetched.header()?.is_handshake => {
+            Err(Refusal::NotAllowed.into())
+        }
+        MessageOp::Delete | MessageOp::Pin(_) => Ok(()),
         MessageOp::React(reaction) if reaction.is_empty() => Ok(()),
         MessageOp::Edit(_) | MessageOp::React(_) => Err(Refusal::EncryptedOnly.into()),
     }
@@ -273,13 +280,17 @@ pub(super) fn accept(
             keeps_text = !edit.stores_unchanged && *text == current.text;
             ChangeKind::Edited { seq, text: Some(text.clone()), metadata }
         }
-        MessageOp::Delete => ChangeKind::Deleted { seq },
+        MessageOp::Delete => {
+            conversation.head.pins.remove(&seq);
+            ChangeKind::Deleted { seq }
+        }
+        MessageOp::Pin(_) => unreachable!("a pin changes the head, and no patch"),
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
     let change = append_change(conversation, id, at, by, kind);
     let erased_edits = match op {
         MessageOp::Delete => patch.edits.clone(),
-        MessageOp::Edit(_) | MessageOp::React(_) => Vec::new(),
+        MessageOp::Edit(_) | MessageOp::React(_) | MessageOp::Pin(_) => Vec::new(),
     };
     update_patch(&mut patch, &change, keeps_text);
     let text = text_digest(op, prefetched).expect("an edit has its message");
@@ -352,6 +363,7 @@ fn update_patch(patch: &mut MessagePatch, change: &Change, keeps_text: bool) {
         | ChangeKind::Added { .. }
         | ChangeKind::Removed { .. }
         | ChangeKind::RetentionSet { .. }
+        | ChangeKind::Pinned { .. }
         | ChangeKind::Updated => {
             unreachable!("only message changes update a patch")
         }

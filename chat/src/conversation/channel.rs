@@ -122,6 +122,8 @@ impl Conversation {
             Command::AcceptInvitation { user, inviter, .. } => [user, inviter].into(),
             Command::Confirm { user, .. }
             | Command::ConfirmChanges { user, .. }
+            | Command::ClearHistory { user, .. }
+            | Command::MarkUnread { user, .. }
             | Command::ConfirmInBackground { user, .. }
             | Command::RevokeInvitation { by: user, .. }
             | Command::DeleteGroup { by: user }
@@ -195,7 +197,8 @@ pub(super) fn unload_members(
     if !conversation.head.deleted {
         for user in std::mem::take(&mut writes.members) {
             let before = prefetched.channel_members.get(&user);
-            let read = before.map_or(Seq(0), |row| row.read);
+            let confirmed = writes.channel_members.get(&user).and_then(Option::as_ref);
+            let read = confirmed.or(before).map_or(Seq(0), |row| row.read);
             let after =
                 conversation.members.get(&user).map(|&member| ChannelMember { member, read });
             if before.into_iter().chain(&after).any(|row| is_owner_or_admin(&row.member)) {
@@ -229,7 +232,7 @@ pub(super) fn admit(
     let head = &conversation.head;
     let joined_at = head.last_seq;
     let joined_change = head.last_change.next();
-    let member = Member { role: Role::Member, joined_at, joined_change, passive };
+    let member = Member { joined_at, joined_change, passive, ..Member::initial(Role::Member) };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     let added = new.iter().cloned().collect();
     ApplyResult {

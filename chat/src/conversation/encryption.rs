@@ -87,6 +87,8 @@ fn has_plaintext(body: &Body) -> bool {
         || !attachment_uris.iter().all(|uri| matches!(AssetId::from_path(uri), Some(Ok(_))))
         || reply_to.or(*thread).is_some()
         || !mentions.is_empty()
+        || body.mention_all
+        || body.link_preview.is_some()
         || body.custom.is_some()
         || body.system
 }

@@ -22,7 +22,7 @@ use crate::command::{Command, GroupSettings, PrefetchedRows};
 use crate::event::{ApplyResult, Event, ListTarget, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
 use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
-use crate::number::{ChangeNumber, Seq, Timestamp};
+use crate::number::{ChangeNumber, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
 
@@ -84,12 +84,8 @@ pub(super) fn create_group(
     if state.is_some() || prefetched.name_taken {
         return refused(Refusal::NameTaken);
     }
-    let member = |role| Member {
-        role,
-        joined_at: Seq(0),
-        joined_change: ChangeNumber(0),
-        passive: new.passive && role != Role::Owner,
-    };
+    let member =
+        |role| Member { passive: new.passive && role != Role::Owner, ..Member::initial(role) };
     let members = new.members.iter().map(|user| (user.clone(), member(Role::Member)));
     let mut members: BTreeMap<_, _> = members.collect();
     let is_managed = new.owner.as_str() == new.group.as_str();
@@ -201,7 +197,7 @@ fn admit_to_group(
         append_change(conversation, id, at, by, ChangeKind::Added { members: new.clone() });
     let joined_at = conversation.head.last_seq;
     let joined_change = change.number;
-    let member = Member { role: Role::Member, joined_at, joined_change, passive };
+    let member = Member { joined_at, joined_change, passive, ..Member::initial(Role::Member) };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     // The backend may add members to a group that everyone has left.
     promote_successor(conversation, Role::Member);

@@ -37,9 +37,9 @@ pub enum Permission {
     Moderate = 8,
     /// Change the group's name, avatar and custom data.
     Update = 9,
-    /// Reserved for pinning messages. Nothing requires it yet.
+    /// Pin and unpin messages.
     Pin = 10,
-    /// Reserved for mentioning all members at once. Nothing requires it yet.
+    /// Mention all members at once.
     MentionAll = 11,
     /// Set the retention period.
     Retention = 12,
@@ -145,6 +145,7 @@ impl Permissions {
         let content = match body.handshake() {
             Some(_) if body.starts_encryption() => Permission::Encrypt.into(),
             Some(_) => Self::NONE,
+            None if body.mention_all => Self::of(&[Permission::Post, Permission::MentionAll]),
             None => Permission::Post.into(),
         };
         match body.attachment_uris.is_empty() && body.attachments.is_empty() {

@@ -303,7 +303,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{ChangeNumber, Role};
+    use crate::Role;
 
     /// A test group with one position per member.
     struct Group {
@@ -316,12 +316,7 @@ mod tests {
 
     impl Group {
         fn new(size: usize) -> Self {
-            let member = Member {
-                role: Role::Member,
-                joined_at: Seq(0),
-                joined_change: ChangeNumber(0),
-                passive: false,
-            };
+            let member = Member::initial(Role::Member);
             let members: BTreeMap<_, _> = (0..size).map(|n| (name(n), member)).collect();
             let lowest = LowestTwo::from_members(&members, |_, _| Seq(0));
             Self { members, positions: BTreeMap::new(), lowest, lookups: Cell::new(0) }

@@ -187,6 +187,7 @@ pub(super) fn expire(
     }
     let pending = conversation.head.pending_retention();
     conversation.head.expired = up_to;
+    conversation.head.pins.retain(|seq| *seq > up_to);
     for span in &mut conversation.head.retention_spans {
         span.after = span.after.max(span.up_to.map_or(up_to, |end| end.min(up_to)));
     }

@@ -35,7 +35,7 @@ use crate::event::{ApplyResult, Event, ListTarget, OutboxOp, WriteSet};
 use crate::fingerprint::Fingerprint;
 use crate::id::UserId;
 use crate::message::{Body, Message};
-use crate::number::{ChangeNumber, OrderNumber, Seq, Timestamp};
+use crate::number::{OrderNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
 
@@ -219,12 +219,7 @@ fn send_first_direct(
 
 pub(super) fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
     let (low, high) = if one <= other { (one, other) } else { (other, one) };
-    let member = Member {
-        role: Role::Member,
-        joined_at: Seq(0),
-        joined_change: ChangeNumber(0),
-        passive: false,
-    };
+    let member = Member::initial(Role::Member);
     let members: BTreeMap<_, _> = [(low.clone(), member), (high.clone(), member)].into();
     let kind = ConversationKind::Direct { low: low.clone(), high: high.clone() };
     let head = ConversationHead::new(kind, at);

@@ -63,8 +63,8 @@ pub(super) fn record(
     if conversation.head.encryption.is_none() || !read.is_read() {
         return false;
     }
-    let Some(visible_from) = conversation.visible_from(user) else { return false };
-    let last_invisible = Seq(visible_from.0 - 1);
+    let Some(member) = conversation.members.get(user) else { return false };
+    let last_invisible = Seq(conversation.head.addressed_from(member).0 - 1);
     let last_seq = conversation.head.last_seq;
     let read_before = conversation.user_progress(user).read.max(last_invisible);
     let stored = conversation.member_histories.get(user);

@@ -146,7 +146,13 @@ impl ConversationView {
 
     /// Returns the first seq that `user` may see, or `None` for a non-member.
     pub fn visible_from(&self, user: &UserId) -> Option<Seq> {
-        self.members.get(user).map(|(member, _)| self.head.first_visible_seq(member))
+        self.members.get(user).map(|(member, _)| self.head.visible_from(member))
+    }
+
+    /// Returns the pinned messages that `user` may see, oldest first.
+    pub fn pins(&self, user: &UserId) -> Vec<Seq> {
+        let first = self.visible_from(user);
+        first.into_iter().flat_map(|first| self.head.pins.range(first..).copied()).collect()
     }
 
     /// Returns a member's furthest progress over all their devices.
@@ -159,7 +165,8 @@ impl ConversationView {
     /// when they were sent. Returns `None` for a non-member.
     pub fn news_after(&self, user: &UserId) -> Option<Seq> {
         let (member, _) = self.members.get(user)?;
-        Some(member.joined_at.max(self.head.expired).max(self.head.imported))
+        let known = member.joined_at.max(member.cleared.unwrap_or_default());
+        Some(known.max(self.head.expired).max(self.head.imported))
     }
 
     /// Returns how far all members have received and read.
@@ -195,7 +202,7 @@ impl ConversationView {
             return Vec::new();
         }
         let reached = self.members.iter().filter(|(user, (member, _))| {
-            self.head.first_visible_seq(member) <= seq && position(&self.user_progress(user)) >= seq
+            self.head.addressed_from(member) <= seq && position(&self.user_progress(user)) >= seq
         });
         reached.map(|(user, _)| user).collect()
     }
@@ -209,7 +216,10 @@ impl ConversationView {
         }
         // Members who may not see the message are at or above it in every histogram.
         let joined_later = self.receipts.visible_after.count_at_or_above(seq);
-        let is_visible = self.visible_from(except).is_some_and(|first| first <= seq);
+        let is_visible = self
+            .members
+            .get(except)
+            .is_some_and(|(member, _)| self.head.addressed_from(member) <= seq);
         if seq <= self.head.imported {
             let all =
                 (self.member_count() as u64).saturating_sub(joined_later + u64::from(is_visible));

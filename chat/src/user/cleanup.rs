@@ -105,8 +105,18 @@ pub(super) fn apply_to_deleted(
         UserCommand::DiscardSummary { conversation } => {
             return conversation_list::discard_summary(user, at, *conversation);
         }
-        UserCommand::SetMuted { conversation, muted: false, last_seq } => {
-            return conversation_list::set_muted(user, at, *conversation, false, *last_seq);
+        UserCommand::SetNotifications {
+            conversation,
+            level: level @ crate::NotificationLevel::All,
+            last_seq,
+        } => {
+            return conversation_list::set_notifications(
+                user,
+                at,
+                *conversation,
+                *level,
+                *last_seq,
+            );
         }
         UserCommand::SetListFlag { conversation, flag, on: false } => {
             return conversation_list::set_flag(user, at, *conversation, *flag, false);

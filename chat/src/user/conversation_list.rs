@@ -18,7 +18,7 @@ use super::{
 };
 use crate::event::ListTarget;
 use crate::id::{DeviceId, UserId};
-use crate::limits::UNSOLICITED_PERIOD_MS;
+use crate::limits::{UNREAD_MAX, UNSOLICITED_PERIOD_MS};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::Refusal;
 use crate::slot::ConversationId;
@@ -44,7 +44,7 @@ pub struct WakeId(pub u64);
 pub struct ListHead {
     /// The version of the last change or sign-in.
     pub version: ListVersion,
-    /// The sum over the summaries of the entries that are not muted.
+    /// The sum over the summaries of what their entries' [levels count](NotificationLevel::counted).
     pub unread: UnreadTotal,
     /// The devices that have confirmed a change in a conversation that was then summarised.
     pub confirms_changes: BTreeSet<DeviceId>,
@@ -74,12 +74,48 @@ impl Adder {
     }
 }
 
+/// Which messages of a conversation cause push notifications and count in the user's badge. The levels
+/// are ordered from the quietest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NotificationLevel {
+    /// No message: the conversation is muted.
+    None,
+    /// Those that mention the user, by name or with all members.
+    Mentions,
+    /// Every message.
+    #[default]
+    All,
+}
+
+impl NotificationLevel {
+    /// Reads the two flags in which rows, commands and frames store a level. Version 0.2 had only `muted`.
+    pub fn from_flags(muted: bool, mentions_only: bool) -> Self {
+        match (muted, mentions_only) {
+            (true, _) => Self::None,
+            (false, true) => Self::Mentions,
+            (false, false) => Self::All,
+        }
+    }
+
+    /// Returns what a conversation adds to the badge, if it has `unread` messages and `mentions` of them
+    /// mention the user.
+    pub fn counted(self, unread: Unread, mentions: u64) -> Unread {
+        match self {
+            Self::None => Unread::default(),
+            Self::Mentions => {
+                Unread { count: mentions, is_capped: mentions >= UNREAD_MAX, ..unread }
+            }
+            Self::All => unread,
+        }
+    }
+}
+
 /// A sum of the unread counts of conversations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreadTotal {
     /// The unread messages.
     pub messages: u64,
-    /// The conversations that have any.
+    /// The conversations that have any, or are marked as unread.
     pub conversations: u64,
     /// The conversations whose count is [capped](Unread::is_capped).
     pub capped: u64,
@@ -89,14 +125,14 @@ impl UnreadTotal {
     /// Adds the count of one conversation.
     pub fn add(&mut self, unread: Unread) {
         self.messages += unread.count;
-        self.conversations += u64::from(unread.count > 0);
+        self.conversations += u64::from(unread.is_shown());
         self.capped += u64::from(unread.is_capped);
     }
 
     /// Takes out a count that was added.
     pub fn remove(&mut self, unread: Unread) {
         self.messages = self.messages.saturating_sub(unread.count);
-        self.conversations = self.conversations.saturating_sub(u64::from(unread.count > 0));
+        self.conversations = self.conversations.saturating_sub(u64::from(unread.is_shown()));
         self.capped = self.capped.saturating_sub(u64::from(unread.is_capped));
     }
 }
@@ -136,6 +172,9 @@ pub struct ConversationListEntry {
     pub adder: Option<Adder>,
     /// Whether the conversation's messages cause no push notifications.
     pub muted: bool,
+    /// Whether only those that mention the user do. Never set together with `muted`.
+    #[serde(default)]
+    pub mentions_only: bool,
     /// Whether the user keeps it at the top of their list.
     pub pinned: bool,
     /// Whether the user has put it out of sight.
@@ -173,6 +212,7 @@ impl ConversationListEntry {
             joined,
             adder: None,
             muted: false,
+            mentions_only: false,
             pinned: false,
             archived: false,
             version: ListVersion(0),
@@ -193,7 +233,22 @@ impl ConversationListEntry {
 
     /// Returns what the entry contributes to [`ListHead::unread`].
     pub fn counted_unread(&self) -> Unread {
-        self.summary.filter(|_| !self.muted).map(|summary| summary.unread).unwrap_or_default()
+        let summary = self.summary.unwrap_or_default();
+        self.notifications().counted(summary.unread, summary.mentions)
+    }
+
+    /// Returns which of the conversation's messages notify the user.
+    pub fn notifications(&self) -> NotificationLevel {
+        NotificationLevel::from_flags(self.muted, self.mentions_only)
+    }
+
+    /// Returns whether any message that the summary covers may need a push notification.
+    pub(super) fn may_notify(&self) -> bool {
+        match self.notifications() {
+            NotificationLevel::None => false,
+            NotificationLevel::Mentions => self.is_live() || self.counted_unread().count > 0,
+            NotificationLevel::All => true,
+        }
     }
 
     /// Returns the time by which the indexes sort the entry.
@@ -213,14 +268,14 @@ impl ConversationListEntry {
     pub fn indexes(&self) -> impl Iterator<Item = ListIndex> {
         ListIndex::ALL.into_iter().filter(|index| match (index, self.summary) {
             (ListIndex::Live, _) => self.is_live(),
+            (ListIndex::Encrypted, Some(summary)) => summary.encrypted,
             (_, None | Some(EntrySummary { is_unlisted: true, .. })) => false,
             (ListIndex::Unarchived, Some(_)) => !self.archived,
             (ListIndex::Archived, Some(_)) => self.archived,
             (ListIndex::Pinned, Some(_)) => self.pinned,
-            (ListIndex::Unread, Some(summary)) => summary.unread.count > 0,
+            (ListIndex::Unread, Some(summary)) => summary.unread.is_shown(),
             (ListIndex::Undelivered, Some(summary)) => summary.delivered < summary.last_seq,
             (ListIndex::Unnotified, Some(summary)) => self.notified < summary.last_seq,
-            (ListIndex::Encrypted, Some(summary)) => summary.encrypted,
         })
     }
 
@@ -261,13 +316,14 @@ pub enum ListIndex {
     Archived = 2,
     /// Those that are pinned.
     Pinned = 3,
-    /// Those with unread messages.
+    /// Those with unread messages, or marked as unread.
     Unread = 4,
     /// Those with messages that no device has received.
     Undelivered = 5,
     /// Those that may still need a push notification.
     Unnotified = 6,
-    /// Those that are end-to-end encrypted, which a new device must join.
+    /// Those that are end-to-end encrypted, which a new device must join. This is the only index that
+    /// has [unlisted](EntrySummary::is_unlisted) entries.
     Encrypted = 7,
 }
 
@@ -302,12 +358,16 @@ pub struct EntrySummary {
     pub unseen: Seq,
     /// The user's unread messages.
     pub unread: Unread,
+    /// How many of them mention the user. Version 0.2 did not count them.
+    #[serde(default)]
+    pub mentions: u64,
     /// Whether the conversation is end-to-end encrypted.
     pub encrypted: bool,
     /// See [`ConversationView::has_just_joined`](crate::ConversationView::has_just_joined).
     #[serde(default)]
     pub has_just_joined: bool,
-    /// See [`ConversationHead::is_unlisted`](crate::ConversationHead::is_unlisted).
+    /// Whether pages leave the entry out: it is a [managed group without messages](crate::ConversationHead::is_unlisted),
+    /// or nobody has written since the user [deleted the history](crate::Member::cleared).
     #[serde(default)]
     pub is_unlisted: bool,
 }
@@ -409,6 +469,9 @@ pub struct EntryFlags {
     pub archived: bool,
     /// [`ConversationListEntry::muted`].
     pub muted: bool,
+    /// [`ConversationListEntry::mentions_only`].
+    #[serde(default)]
+    pub mentions_only: bool,
 }
 
 impl ListHead {
@@ -481,8 +544,8 @@ fn entry_changed(conversation: ConversationId) -> UserWriteSet {
 }
 
 fn flags_changed(conversation: ConversationId, entry: &ConversationListEntry) -> UserEvent {
-    let ConversationListEntry { pinned, archived, muted, .. } = *entry;
-    UserEvent::FlagsChanged(EntryFlags { conversation, pinned, archived, muted })
+    let ConversationListEntry { pinned, archived, muted, mentions_only, .. } = *entry;
+    UserEvent::FlagsChanged(EntryFlags { conversation, pinned, archived, muted, mentions_only })
 }
 
 pub(super) fn add(
@@ -612,23 +675,29 @@ pub(super) fn discard_summary(
     accepted(at, None, entry_changed(id))
 }
 
-/// Mutes or unmutes a conversation. Unmuting counts the messages up to `last_seq` as notified.
-pub(super) fn set_muted(
+/// Sets a conversation's notification level. Raising it counts the messages up to `last_seq` as notified.
+pub(super) fn set_notifications(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
-    muted: bool,
+    level: NotificationLevel,
     last_seq: Seq,
 ) -> UserApplyResult {
-    match user.conversations.get(&id) {
+    let before = match user.conversations.get(&id).map(ConversationListEntry::notifications) {
         None => return refused(Refusal::NoSuchConversation),
-        Some(entry) if entry.muted == muted => return no_op(at),
-        Some(_) => {}
-    }
+        Some(before) if before == level => return no_op(at),
+        Some(before) => before,
+    };
     user.list.advance_if_counting();
-    let event = flags_changed(id, update_entry(user, id, |entry| entry.muted = muted));
+    let entry = update_entry(user, id, |entry| {
+        entry.muted = level == NotificationLevel::None;
+        entry.mentions_only = level == NotificationLevel::Mentions;
+        // The summary may be one of version 0.2, which lacks the number of mentions.
+        entry.is_woken |= entry.mentions_only && entry.summary.is_some();
+    });
+    let event = flags_changed(id, entry);
     let mut writes = entry_changed(id);
-    for (push, registration) in user.pushes.iter_mut().filter(|_| !muted) {
+    for (push, registration) in user.pushes.iter_mut().filter(|_| level > before) {
         let notified = registration.notified_seqs.entry(id).or_default();
         *notified = last_seq.max(*notified);
         writes.push.notified_seqs.insert((*push, id));

@@ -196,7 +196,7 @@ pub(super) fn merge_marks(user: &mut User, id: ConversationId, writes: &mut Push
         let mark = push.notified_seqs.get(&id).copied().unwrap_or_default();
         mark.max(entry.notified) < summary.unseen && push.created_at <= summary.last_at
     };
-    if !entry.muted && user.pushes.values().any(is_waiting) {
+    if entry.may_notify() && user.pushes.values().any(is_waiting) {
         return;
     }
     entry.notified = summary.last_seq;

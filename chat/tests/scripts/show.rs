@@ -150,6 +150,7 @@ fn change(change: &Change) -> String {
         ChangeKind::Renamed { name } => format!("renamed the group: {name:?}"),
         ChangeKind::RoleSet { member, role } => format!("made {member} {role:?}"),
         ChangeKind::Added { members } => format!("added {}", names(members)),
+        ChangeKind::Pinned { seq, pinned } => format!("set the pin of {seq} to {pinned}"),
         ChangeKind::Updated => "changed the group's settings".to_owned(),
         ChangeKind::RetentionSet { retention: None } => "set retention to forever".to_owned(),
         ChangeKind::RetentionSet { retention: Some(retention) } => {
@@ -201,6 +202,7 @@ fn user_event(event: &UserEvent) -> String {
         UserEvent::FlagsChanged(chat::EntryFlags { pinned, archived, muted, .. }) => {
             format!("  event: pinned {pinned}, archived {archived}, muted {muted}")
         }
+        UserEvent::PrivateChange(_, change) => format!("  event: {change:?}"),
         UserEvent::BacklogListed { .. } => "  event: backlog listed".to_owned(),
         UserEvent::PushAdded { push } => format!("  event: push registration {} added", push.0),
         UserEvent::PushRemoved { push } => format!("  event: push registration {} removed", push.0),

@@ -494,9 +494,9 @@ impl World {
                 let conversation = ConversationId::direct(id, &user(&words.word()));
                 UserCommand::RemoveFromList { conversation, left: change_after("left", words) }
             }
-            "mutes" | "unmutes" => UserCommand::SetMuted {
+            "mutes" | "unmutes" => UserCommand::SetNotifications {
                 conversation: ConversationId::direct(id, &user(&words.word())),
-                muted: verb == "mutes",
+                level: chat::NotificationLevel::from_flags(verb == "mutes", false),
                 last_seq: Seq(if words.skip_if("at-seq") { number(&words.word()) } else { 0 }),
             },
             "configures" => UserCommand::Configure { hide_read: words.word() == "hide_read" },

@@ -148,6 +148,7 @@ fn describe_change(change: &frames::Change) -> Option<(&'static str, Option<u64>
         Kind::RoleSet(set) => ("role", None, Some(set.member.clone())),
         Kind::Added(added) => ("added", None, Some(added.members.join(", "))),
         Kind::Removed(removed) => ("removed", None, Some(removed.member.clone())),
+        Kind::Pinned(pin) => (if pin.pinned { "pinned" } else { "unpinned" }, Some(pin.seq), None),
         Kind::Updated(_) => ("updated", None, None),
         Kind::RetentionSet(set) => ("retention", None, Some(format!("{} s", set.seconds))),
     })

@@ -169,6 +169,12 @@ pub fn validate_plaintext(body: frames::MessageBody) -> Option<frames::MessageBo
     body.attachment_uris.truncate(chat::limits::ATTACHMENTS_MAX);
     body.attachments.truncate(chat::limits::ATTACHMENTS_MAX);
     body.mentions.truncate(chat::limits::MENTIONS_MAX);
+    body.link_preview.take_if(|preview| {
+        preview.url.len() > chat::limits::PREVIEW_URL_BYTES_MAX
+            || preview.title.len().max(preview.description.len())
+                > chat::limits::PREVIEW_TEXT_BYTES_MAX
+            || preview.image.len() > chat::limits::PREVIEW_IMAGE_BYTES_MAX
+    });
     let (body, relation) = proto::frame::split_relation(body).ok()?;
     Some(frames::MessageBody { relation, ..frames::MessageBody::from(body) })
 }

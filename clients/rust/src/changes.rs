@@ -86,12 +86,16 @@ impl Client {
         change_id: &MessageId,
     ) -> Result<AppliedChange, RestError> {
         let query = format!("?changeId={}", encode_segment(change_id.as_str()));
+        let pin = format!("/pin{query}");
         let change_id = Some(ChangeId(change_id.to_string()));
         let (method, suffix, body) = match op {
             MessageOp::Edit(edit) => {
                 (Method::PATCH, "", Some(json!(EditMessageRequest::new(edit, change_id))))
             }
             MessageOp::Delete => (Method::DELETE, query.as_str(), None),
+            MessageOp::Pin(pinned) => {
+                (if pinned { Method::PUT } else { Method::DELETE }, pin.as_str(), None)
+            }
             MessageOp::React(reaction) => {
                 (Method::PUT, "/reaction", Some(json!(SetReactionRequest { reaction, change_id })))
             }

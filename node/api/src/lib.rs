@@ -89,6 +89,7 @@ pub use self::caller::bearer_token;
 pub use self::docs::ExtraPaths;
 use self::problems::ApiError;
 use self::route::Route;
+pub use self::user::link_previews::LinkPreviewFetcher;
 use self::web_transport::WebTransportInfo;
 
 /// The handles that the REST handlers use.
@@ -109,6 +110,8 @@ pub struct ApiState {
     pub assets: AssetService,
     /// Checks and submits messages, edits and confirmations.
     pub pipeline: Arc<SendPipeline>,
+    /// Fetches the pages that senders link to.
+    pub link_previews: LinkPreviewFetcher,
     /// Sends partial messages, which are not stored.
     pub partials: PartialBroadcaster,
     /// Records when messages passed each stage on this node.
@@ -230,6 +233,10 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(user::blocks::block)),
         Route::new(routes!(user::blocks::unblock)),
         Route::new(routes!(user::blocks::list)).compressed(),
+        Route::new(routes!(user::list_flags::set_notifications)),
+        Route::new(routes!(user::list_flags::mark_unread)),
+        Route::new(routes!(user::list_flags::unmark_unread)),
+        Route::new(routes!(user::list_flags::clear_history)),
         Route::new(routes!(user::list_flags::mute)),
         Route::new(routes!(user::list_flags::unmute)),
         Route::new(routes!(user::list_flags::pin)),
@@ -258,6 +265,10 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(user::changes::delete)),
         Route::new(routes!(user::changes::react)),
         Route::new(routes!(user::changes::unreact)),
+        Route::new(routes!(user::pins::pin)),
+        Route::new(routes!(user::pins::unpin)),
+        Route::new(routes!(user::pins::list)).compressed(),
+        Route::new(routes!(user::link_previews::create)),
         Route::new(routes!(user::changes::list)).compressed(),
         Route::new(routes!(files::assets::upload)).with_class(RequestClass::Upload),
         Route::new(routes!(files::uploads::options)),
@@ -307,6 +318,7 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<user::accounts::ReadLastSeen>();
     server.register::<backend::users::IdSearch>();
     server.register::<user::bans::ReadBans>();
+    server.register::<user::pins::ReadPins>();
     server.register::<Batch<user::blocks::ReadHasBlocked>>();
     server.register::<user::encryption::ReadEncryptionState>();
     server.register::<Batch<backend::export::ReadAssets>>();

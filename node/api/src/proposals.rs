@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chat::{Command, ConversationHead, ConversationId, Member, UserCommand, UserId};
 use cluster_config::FeatureLevel;
-use proto::{Problem, ProblemCode};
+use proto::Problem;
 use serde::{Deserialize, Serialize};
 use shard::read::history::may_see_membership;
 use shard::read::query::{LocalShard, Query, QueryError, Recency};
@@ -17,13 +17,7 @@ pub use shard::routing::proposals::require_accepted;
 impl ApiState {
     /// Refuses `what` until every node runs a version that has it.
     pub(crate) fn require_level(&self, level: FeatureLevel, what: &str) -> Result<(), Problem> {
-        if self.cluster.level() >= level {
-            return Ok(());
-        }
-        let detail = format!(
-            "{what} needs feature level {level}; upgrade every node, and run `synod upgrade finish`"
-        );
-        Err(Problem::new(ProblemCode::NotAllowed, detail))
+        self.pipeline.require_level(level, what)
     }
 
     /// Proposes a command to a user's shard.

@@ -62,6 +62,7 @@ pub(crate) fn api_state(
         entropy: context.entropy,
         lists: context.lists,
         passwords: PasswordService::cheap(),
+        link_previews: crate::LinkPreviewFetcher::new(Arc::new(runtime::outgoing::NoOutgoingHttp)),
         push_kinds: SupportedTargets::default(),
         push_key: VapidKeySource::default(),
         search: None,

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use chat::{Asset, AssetCommand, AssetId, Attachment, ConversationId, GrantEpoch, Refusal, UserId};
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
+use shard::read::history::Consistency;
 use shard::read::history::batch::{KeyRead, read_each};
-use shard::read::history::{Consistency, visible_from};
 use shard::read::query::Recency;
 use shard::routing::proposals::{propose, require_accepted};
 use shard::state::ShardReader;
@@ -36,7 +36,7 @@ impl KeyRead for IsVisible {
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<bool, StoreError> {
         let Some(member) = replica.member(*id, &self.user)? else { return Ok(false) };
         let Some(head) = replica.head(*id)? else { return Ok(false) };
-        replica.references_asset(*id, self.asset, visible_from(&head, &member))
+        replica.references_asset(*id, self.asset, head.visible_from(&member))
     }
 }
 

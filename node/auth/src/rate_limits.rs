@@ -84,12 +84,16 @@ impl ClassLimiters {
     }
 }
 
+/// How often one user may have a node fetch a page. It protects other people's servers, so no setting raises it.
+const LINK_PREVIEW_RATE: RateLimit = RateLimit { per_second: 1, burst: 20 };
+
 /// All rate limiters and the admission control of a node.
 pub struct RateLimits {
     /// What each caller has used of CPU time and of the log.
     pub budgets: Arc<Budgets>,
     sends: KeyedLimiter<UserId>,
     typing: KeyedLimiter<UserId>,
+    link_previews: KeyedLimiter<UserId>,
     sign_in: ClassLimiters,
     register: ClassLimiters,
     read: ClassLimiters,
@@ -110,6 +114,7 @@ impl RateLimits {
         Self {
             sends: KeyedLimiter::new("sends", limits.sends),
             typing: KeyedLimiter::new("typing", limits.typing),
+            link_previews: KeyedLimiter::new("link-previews", LINK_PREVIEW_RATE),
             budgets: Arc::new(Budgets::new(limits)),
             sign_in: ClassLimiters::per_address("sign-in-address", limits.sign_in),
             register: ClassLimiters::per_address("register-address", limits.register),
@@ -173,6 +178,14 @@ impl RateLimits {
     /// Charges a typing indicator to `user`. Returns false if it must be dropped.
     pub fn try_charge_typing(&self, now: Instant, user: &UserId) -> bool {
         self.typing.take(now, user.clone()).remaining.is_ok()
+    }
+
+    /// Charges the fetch of a linked page to `user`.
+    ///
+    /// # Errors
+    /// If the user has asked for too many lately.
+    pub fn charge_link_preview(&self, now: Instant, user: &UserId) -> Result<(), RateLimitError> {
+        self.link_previews.take(now, user.clone()).remaining.map(drop)
     }
 
     /// Charges one request to `address`. Requests without a known address share one bucket.

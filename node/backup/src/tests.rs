@@ -59,6 +59,8 @@ fn valid_tables() -> Arc<MemoryTables> {
             joined_at: Seq(0),
             joined_change: ChangeNumber(0),
             passive: false,
+            cleared: None,
+            marked_unread: false,
         };
         put(&*tables, keys::member(id, &user(name)), row::encode_member(&member));
         let account = Account {
@@ -103,6 +105,7 @@ fn head(chain: Chain) -> ConversationHead {
         managed: None,
         tags: Default::default(),
         avatar: None,
+        pins: Default::default(),
     }
 }
 
@@ -428,6 +431,8 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
         joined_at: Seq(0),
         joined_change: ChangeNumber(0),
         passive: false,
+        cleared: None,
+        marked_unread: false,
     };
     put(&*tables, keys::member(id, &user("ben")), row::encode_member(&member));
     let report = run_check(&tables);
@@ -458,7 +463,14 @@ fn channel_members_are_counted_and_listed() {
     let role = Role::Member;
     let joined_at = Seq(0);
     let joined_change = ChangeNumber(0);
-    let member = Member { role, joined_at, joined_change, passive: false };
+    let member = Member {
+        role,
+        joined_at,
+        joined_change,
+        passive: false,
+        cleared: None,
+        marked_unread: false,
+    };
     let stored = chat::ChannelMember { member, read: Seq(0) };
     put(&*tables, keys::channel_member(id, &ben), row::encode_channel_member(&stored));
     let report = run_check(&tables);

@@ -49,6 +49,8 @@ pub enum Hint {
     ChannelRead(Arc<ReadMarker>),
     /// The user pinned, archived or muted a conversation, or undid that.
     Flags(Arc<EntryFlags>),
+    /// The user deleted a conversation's history for themselves, or their mark that it is unread changed.
+    Private(ConversationId, chat::PrivateChange),
     /// The user's membership in this conversation may have changed: they were added, or their
     /// conversation list changed.
     MembershipChanged(ConversationId),
@@ -67,9 +69,9 @@ impl Hint {
             Self::Cursor(update) => Some(update.conversation),
             Self::ChannelRead(marker) => Some(marker.conversation),
             Self::Flags(flags) => Some(flags.conversation),
-            Self::MembershipChanged(conversation) | Self::Removed(conversation) => {
-                Some(*conversation)
-            }
+            Self::Private(conversation, _)
+            | Self::MembershipChanged(conversation)
+            | Self::Removed(conversation) => Some(*conversation),
         }
     }
 }
@@ -206,6 +208,9 @@ impl Fanout {
             }
             UserEvent::FlagsChanged(flags) => {
                 self.registry.post(user, &Hint::Flags(Arc::new(*flags)))
+            }
+            UserEvent::PrivateChange(conversation, change) => {
+                self.registry.post(user, &Hint::Private(*conversation, *change));
             }
             UserEvent::Created
             | UserEvent::ProfileChanged

@@ -18,6 +18,15 @@ pub trait OutgoingHttp: Send + Sync + 'static {
     fn send_pooled(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>> {
         self.send(request)
     }
+
+    /// Reads the start of a web page or an image. See [`Client::get`]. By default, no site is reachable.
+    fn get(
+        &self,
+        _request: Request,
+        _bytes_max: usize,
+    ) -> BoxFuture<'static, Result<Response, Error>> {
+        Box::pin(async { Err(Error::Unreachable("this client fetches no pages".to_owned())) })
+    }
 }
 
 impl OutgoingHttp for Client {
@@ -29,6 +38,15 @@ impl OutgoingHttp for Client {
     fn send_pooled(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>> {
         let client = self.clone();
         Box::pin(async move { Client::send_pooled(&client, request).await })
+    }
+
+    fn get(
+        &self,
+        request: Request,
+        bytes_max: usize,
+    ) -> BoxFuture<'static, Result<Response, Error>> {
+        let client = self.clone();
+        Box::pin(async move { Client::get(&client, request, bytes_max).await })
     }
 }
 

@@ -11,7 +11,7 @@ use runtime::blocking::blocking;
 use runtime::cost;
 use serde::{Deserialize, Serialize};
 use shard::problems;
-use shard::read::history::{self, DeliveryStatuses, Direction, MessageRange, visible_from};
+use shard::read::history::{self, DeliveryStatuses, Direction, MessageRange};
 use shard::read::query::{LocalShard, Shards};
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
 use shard::state::ShardReader;
@@ -184,7 +184,7 @@ impl Walk<'_> {
     ) -> Result<Option<SearchHit>, StoreError> {
         let SearchHit { conversation: id, seq: to, .. } = next;
         let Some(member) = replica.member(id, &self.request.user)? else { return Ok(None) };
-        let from = visible_from(head, &member);
+        let from = head.visible_from(&member);
         if to < from {
             return Ok(None);
         }

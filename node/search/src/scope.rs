@@ -2,8 +2,8 @@
 
 use chat::{ChangeNumber, ConversationId, Seq, UserId};
 use serde::{Deserialize, Serialize};
+use shard::read::history::MessageRange;
 use shard::read::history::batch::{Batch, KeyRead};
-use shard::read::history::{MessageRange, visible_from};
 use shard::read::query::QueryServer;
 use shard::state::ShardReader;
 use store::StoreError;
@@ -56,7 +56,7 @@ impl KeyRead for ReadScope {
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Self::Value, StoreError> {
         let Some(head) = replica.head(*id)? else { return Ok(None) };
         let Some(member) = replica.member(*id, &self.user)? else { return Ok(None) };
-        let first = visible_from(&head, &member);
+        let first = head.visible_from(&member);
         let last = SearchHit { at: head.last_at, seq: head.last_seq, conversation: *id };
         let next = match self.before {
             Some(before) if before <= last => newest_before(replica, before, first, last)?,

@@ -56,6 +56,9 @@ pub(crate) struct DevicePosition {
     pub(crate) last_change: ChangeNumber,
     /// The last change that the device confirmed, or 0 if it never confirmed one.
     pub(crate) confirmed_change: ChangeNumber,
+    /// See [`chat::Member::marked_unread`].
+    #[serde(default)]
+    pub(crate) is_marked_unread: bool,
 }
 
 /// The delivery state of one conversation on one connection.
@@ -164,6 +167,9 @@ pub(crate) struct DeliveryTracker {
     /// Boxed, because the map allocates room for eleven values at once.
     conversations: BTreeMap<ConversationId, Box<ConversationState>>,
     channels_to_check: BTreeSet<ConversationId>,
+    /// The conversations that the user may have marked as unread. Only the hint that a mark is gone removes one,
+    /// because a position may be older than the mark.
+    pub(crate) marked_unread: BTreeSet<ConversationId>,
     /// See [`Self::start_channel_after`]. An entry is removed with the conversation's next position.
     channel_starts: BTreeMap<ConversationId, Seq>,
     /// Seqs of messages sent on this connection that `next` has not passed yet.
@@ -258,6 +264,7 @@ impl DeliveryTracker {
             unreadable.record_position(id, &position);
         }
         self.channel_starts.remove(&id);
+        self.marked_unread.extend(position.is_marked_unread.then_some(id));
         let left = self.left.remove(&id).unwrap_or_default();
         let state = self.conversations.entry(id).or_insert_with(|| {
             Box::new(ConversationState {

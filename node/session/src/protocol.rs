@@ -138,6 +138,8 @@ pub(crate) enum SessionOutput {
     Heads(Vec<(ConversationId, Seq)>),
     /// The user changed the flags of a list entry. `None` if such a change may have been missed.
     ListChanged(Option<chat::EntryFlags>),
+    /// The user deleted a conversation's history for themselves, or their mark that it is unread changed.
+    EntryChanged(ConversationId, chat::PrivateChange),
     /// All messages stored before the connection opened have been sent.
     CaughtUp,
     /// The delivery status of the user's own messages changed.

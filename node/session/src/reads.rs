@@ -67,7 +67,7 @@ impl Query for ReadMessages {
     fn run(&self, shard: &LocalShard) -> Result<Option<StoredPage>, QueryError> {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
-        let mut visible_from = history::visible_from(&head, &member);
+        let mut visible_from = head.deliverable_from(&member);
         let after = self.after.max(Seq(visible_from.0 - 1)).max(head.imported);
         let before = Some(head.last_seq.next());
         let imported = head.imported;

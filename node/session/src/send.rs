@@ -105,6 +105,9 @@ impl SendPipeline {
         let id = proposal.conversation;
         // The router would refuse it too, but only after hook calls and grants.
         proposal.command.check_size()?;
+        if let Some(feature) = feature_of_level_3(&proposal.command) {
+            self.require_level(FeatureLevel::THIRD, feature)?;
+        }
         if let Err(problem) = check_text(&proposal.command) {
             // Version 0.1 may have stored an earlier attempt.
             Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
@@ -138,6 +141,20 @@ impl SendPipeline {
             message.body.thread = Some(Box::pin(self.thread_root(id, message, thread)).await?);
         }
         Ok(())
+    }
+
+    /// Refuses `what` until every node runs a version that has it.
+    ///
+    /// # Errors
+    /// `not_allowed`, if the cluster's feature level is below `level`.
+    pub fn require_level(&self, level: FeatureLevel, what: &str) -> Result<(), Problem> {
+        if self.policies.level() >= level {
+            return Ok(());
+        }
+        let detail = format!(
+            "{what} needs feature level {level}; upgrade every node, and run `synod upgrade finish`"
+        );
+        Err(Problem::new(ProblemCode::NotAllowed, detail))
     }
 
     /// Returns the first message of the thread that `thread` is in, because threads do not nest.
@@ -370,6 +387,34 @@ impl SendPipeline {
     }
 }
 
+/// Names what `command` uses that a replica of version 0.2 could not apply, if anything.
+fn feature_of_level_3(command: &Command) -> Option<&'static str> {
+    match command {
+        Command::Send(message) if message.body.mention_all => Some("mentionAll"),
+        Command::Send(message) if message.body.link_preview.is_some() => Some("linkPreview"),
+        Command::Change(ChangeMessage { op: MessageOp::Pin(_), .. }) => Some("pinning a message"),
+        Command::ClearHistory { .. } => Some("deleting the history for oneself"),
+        Command::MarkUnread { .. } => Some("marking a conversation as unread"),
+        _ => None,
+    }
+}
+
+/// Refuses a preview that a client could not show safely.
+fn check_link_preview(preview: &chat::LinkPreview) -> Result<(), Problem> {
+    let invalid =
+        |detail| Problem::new(ProblemCode::InvalidRequest, detail).with_field("linkPreview");
+    let scheme = preview.url.split_once("://").map_or("", |(scheme, _)| scheme);
+    if !["http", "https"].iter().any(|allowed| scheme.eq_ignore_ascii_case(allowed)) {
+        return Err(invalid("the url of linkPreview must start with http:// or https://"));
+    }
+    if !preview.image.is_empty() && api_types::assets::image_media_type(&preview.image).is_none() {
+        return Err(invalid("the image of linkPreview must be a PNG, JPEG or WebP image"));
+    }
+    [&preview.title, &preview.description]
+        .iter()
+        .try_for_each(|text| check_graphemes("linkPreview", text))
+}
+
 /// Refuses text that would be slow to display. A reaction is too short for that.
 ///
 /// Also refuses a reserved key in custom data. Binary frames share their decoder with stored messages,
@@ -379,6 +424,7 @@ fn check_text(command: &Command) -> Result<(), Problem> {
         Command::Send(SendMessage { body, .. }) => {
             body.custom.iter().try_for_each(chat::CustomData::check_keys)?;
             check_graphemes("messageText", &body.text)?;
+            body.link_preview.as_deref().map_or(Ok(()), check_link_preview)?;
             body.attachment_uris.iter().try_for_each(|uri| check_graphemes("attachmentURI", uri))
         }
         Command::Change(ChangeMessage { op: MessageOp::Edit(edit), .. }) => {

@@ -346,6 +346,7 @@ impl RunningNode {
             lists: Arc::clone(&context.lists),
             assets: context.assets.clone(),
             pipeline: Arc::clone(&context.pipeline),
+            link_previews: api::LinkPreviewFetcher::new(Arc::clone(&self.outgoing_http)),
             partials: PartialBroadcaster::new(
                 context.typing.clone(),
                 Arc::clone(&context.other_nodes),

@@ -125,3 +125,17 @@ pub struct AppendUploadHeaders {
     #[param(rename = "Upload-Checksum", nullable = false)]
     pub upload_checksum: Option<String>,
 }
+
+/// Returns the media type of `image`, if it starts with the signature of a format that avatars and link
+/// previews may have: PNG, JPEG or WebP.
+pub fn image_media_type(image: &[u8]) -> Option<&'static str> {
+    if image.starts_with(b"\x89PNG\r\n\x1a\n") {
+        Some("image/png")
+    } else if image.starts_with(b"\xff\xd8\xff") {
+        Some("image/jpeg")
+    } else if image.starts_with(b"RIFF") && image.get(8..12) == Some(b"WEBP".as_slice()) {
+        Some("image/webp")
+    } else {
+        None
+    }
+}

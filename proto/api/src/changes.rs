@@ -31,11 +31,13 @@ pub struct EditMessageRequest {
 
 impl EditMessageRequest {
     /// The fields of a message that a sender sets and that no edit can change.
-    pub const FIXED_FIELDS: [&str; 12] = [
+    pub const FIXED_FIELDS: [&str; 14] = [
         "attachment",
         "attachmentURI",
         "attachments",
         "groupId",
+        "linkPreview",
+        "mentionAll",
         "messageId",
         "receiverId",
         "replyTo",
@@ -120,6 +122,10 @@ pub enum ChangeKind {
     Retention,
     /// The group's permissions, tags or avatar changed. Read the group again.
     Updated,
+    /// A message was pinned.
+    Pinned,
+    /// A message was unpinned. Deleting a message also unpins it, without such a change.
+    Unpinned,
 }
 
 /// An entry in a conversation's change log.
@@ -218,6 +224,8 @@ impl From<&chat::Change> for Change {
                 Self { message_text: text.clone(), custom, mentions, ..of(ChangeKind::Edited) }
             }
             Kind::Deleted { .. } => of(ChangeKind::Deleted),
+            Kind::Pinned { pinned: true, .. } => of(ChangeKind::Pinned),
+            Kind::Pinned { pinned: false, .. } => of(ChangeKind::Unpinned),
             Kind::Updated => of(ChangeKind::Updated),
             Kind::Reacted { reaction, .. } => {
                 Self { reaction: Some(reaction.clone()), ..of(ChangeKind::Reacted) }

@@ -21,6 +21,58 @@ pub enum ConversationKind {
     Channel,
 }
 
+/// Which messages of a conversation cause push notifications, and count in `GET /v1/unread`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NotificationLevel {
+    /// Every message.
+    #[default]
+    All,
+    /// Those that mention the user, by name or with `mentionAll`. A node cannot see the mentions of an
+    /// encrypted message.
+    Mentions,
+    /// No message: the conversation is muted.
+    None,
+}
+
+impl From<chat::NotificationLevel> for NotificationLevel {
+    fn from(level: chat::NotificationLevel) -> Self {
+        match level {
+            chat::NotificationLevel::All => Self::All,
+            chat::NotificationLevel::Mentions => Self::Mentions,
+            chat::NotificationLevel::None => Self::None,
+        }
+    }
+}
+
+impl From<NotificationLevel> for chat::NotificationLevel {
+    fn from(level: NotificationLevel) -> Self {
+        match level {
+            NotificationLevel::All => Self::All,
+            NotificationLevel::Mentions => Self::Mentions,
+            NotificationLevel::None => Self::None,
+        }
+    }
+}
+
+/// Sets a conversation's notification level.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SetNotificationsRequest {
+    /// The new level.
+    pub level: NotificationLevel,
+}
+
+/// How much of a conversation's history to delete.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(rename_all = "camelCase")]
+pub struct ClearHistoryQuery {
+    /// The sequence of the last message to hide; by default, that of the newest. Set it to the last message that
+    /// the user saw, so that a late or repeated request hides nothing newer.
+    #[serde(default, deserialize_with = "crate::query::number")]
+    pub up_to: Option<u64>,
+}
+
 /// The messages from `first` to `last`, inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SequenceRange {
@@ -99,7 +151,8 @@ pub struct Conversation {
     /// True if the count stopped at a limit, so that there may be more.
     #[serde(default)]
     pub unread_capped: bool,
-    /// How many of the counted unread messages mention the caller. Always 0 if encrypted.
+    /// How many of the counted unread messages mention the caller. With `notifications` set to `mentions`, the
+    /// newest 16,000 or so unread messages are searched. Always 0 if encrypted.
     #[serde(default)]
     pub mentions: u64,
     /// The users that a row shows, without their `custom` data: the other user of a direct
@@ -117,6 +170,23 @@ pub struct Conversation {
     /// True if the caller gets no push notifications for this conversation.
     #[serde(default)]
     pub muted: bool,
+    /// Which messages notify the caller. `none` is the same as `muted`.
+    #[serde(default)]
+    pub notifications: NotificationLevel,
+    /// True if the caller has marked the conversation as unread, and not read it since.
+    #[serde(default)]
+    pub marked_unread: bool,
+    /// The caller has deleted the messages up to this sequence for themselves; absent if they never did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub cleared_up_to: Option<u64>,
+    /// Present and true if the list leaves the conversation out, because nobody has written since then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hidden: bool,
+    /// The sequences of the pinned messages that the caller can see, ascending; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 50)]
+    pub pins: Vec<u64>,
     /// The caller has received the messages up to this sequence. In a channel, the same as `read`.
     pub delivered: u64,
     /// The caller has read the messages up to this sequence.
@@ -158,12 +228,12 @@ pub struct UnavailableConversation {
     pub archived: bool,
 }
 
-/// The caller's unread messages, without those of muted conversations.
+/// The caller's unread messages, as far as each conversation's notification level counts them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnreadTotal {
-    /// The sum of the conversations' `unread`.
+    /// The sum of `unread` over the conversations at level `all`, and of `mentions` over those at level `mentions`.
     pub messages: u64,
-    /// The number of conversations that have unread messages.
+    /// The number of conversations that have such messages, or are marked as unread and not muted.
     pub conversations: u64,
     /// Present and true if there may be more: a conversation's count is capped, or its shard is
     /// unavailable.
@@ -190,7 +260,7 @@ pub struct ConversationQuery {
     /// Only the conversations that are archived, or only those that are not.
     #[serde(default, deserialize_with = "crate::query::optional_flag")]
     pub archived: Option<bool>,
-    /// Only the conversations that have unread messages, or only those that have none.
+    /// Only the conversations that have unread messages or are marked as unread, or only the others.
     #[serde(default, deserialize_with = "crate::query::optional_flag")]
     pub unread: Option<bool>,
     /// Only the conversations that are end-to-end encrypted, or only those that are not.
@@ -219,7 +289,14 @@ pub struct ConversationPage {
     /// although `unavailable` does not name them. The changes since `token` will include them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
-    /// With `since`: the conversations that the caller is no longer in. Otherwise empty.
+    /// Conversations that the caller has deleted for themselves, and in which nobody has written since; absent if
+    /// there are none. Only two requests return them. With `since`, they tell a device what to discard. With
+    /// `encrypted=true`, they let a new device join, so that it can decrypt the next message.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 100)]
+    pub hidden: Vec<Conversation>,
+    /// With `since`: the conversations that the list no longer has. The caller has left them, unless they are
+    /// also in `hidden`. Otherwise empty.
     #[serde(default)]
     pub removed: Vec<ConversationId>,
     /// The `after` of the next page; null at the end. With a filter, a page before the end may be short

@@ -82,6 +82,8 @@ pub enum ExportLine {
 #[expect(missing_docs, reason = "the fields are named as in the list of conversations")]
 pub struct MembershipState {
     pub muted: bool,
+    #[serde(default)]
+    pub notifications: crate::conversations::NotificationLevel,
     pub pinned: bool,
     pub archived: bool,
     pub read: u64,

@@ -117,6 +117,12 @@ pub struct HookMessage {
     /// The users mentioned.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mentions: Vec<Name>,
+    /// True if it mentions every member.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mention_all: bool,
+    /// The preview of a link. Its texts and its image are the sender's, and can be anything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link_preview: Option<crate::link_previews::LinkPreview>,
     /// The application's own data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub custom: Option<Custom>,

@@ -28,6 +28,7 @@ pub mod groups;
 pub mod hooks;
 pub mod import;
 pub mod key_backup;
+pub mod link_previews;
 pub mod messages;
 pub mod moderation;
 pub mod problem;

@@ -89,6 +89,14 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 64, nullable = false)]
     pub mentions: Option<Vec<Name>>,
+    /// True if it mentions every member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub mention_all: Option<bool>,
+    /// A preview of a link. It stays when the text is edited, so show it only while the text has that link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub link_preview: Option<crate::link_previews::LinkPreview>,
     /// True if the message was edited.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -186,6 +194,8 @@ impl Message {
             thread_id: body.thread.map(id_of),
             reply_count: patch.map(|patch| patch.replies).filter(|count| *count > 0),
             mentions: (!mentions.is_empty()).then(|| mentions.iter().map(Name::from).collect()),
+            mention_all: body.mention_all.then_some(true),
+            link_preview: body.link_preview.as_deref().map(Into::into),
             edited: edited.map(|_| true),
             edited_at: edited.map(|patch| patch.edited_at.into()),
             deleted: patch.is_some_and(|patch| patch.deleted.is_some()).then_some(true),
@@ -205,6 +215,26 @@ pub(crate) fn destination_ids(to: Destination<'_>) -> (Option<Name>, Option<Name
         Destination::Receiver(user) => (Some(Name(user.to_owned())), None),
         Destination::Group(group) => (None, Some(Name(group.to_owned()))),
     }
+}
+
+/// A page of a conversation's pinned messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PinPage {
+    /// The messages, newest first.
+    #[schema(max_items = 50)]
+    pub pins: Vec<Message>,
+    /// The `before` of the next page; null at the end. Only very long messages need more than one page.
+    #[schema(minimum = 1, required)]
+    pub next_before: Option<u64>,
+}
+
+/// Where a page of pinned messages starts.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct PinCursorQuery {
+    /// Return the messages with a lower sequence than this.
+    #[serde(default, deserialize_with = "crate::query::number")]
+    pub before: Option<u64>,
 }
 
 /// A user's reaction to a message.

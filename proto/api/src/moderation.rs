@@ -103,6 +103,10 @@ pub struct Report {
     pub custom: Option<Custom>,
     /// The members whom it mentions.
     pub mentions: Vec<Name>,
+    /// Its preview of a link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub link_preview: Option<crate::link_previews::LinkPreview>,
     /// Its reactions.
     pub reactions: Vec<Reaction>,
     /// When the message was reported.
@@ -132,6 +136,7 @@ impl Report {
             files: context.files.iter().map(file).collect(),
             custom: context.custom.as_ref().map(Into::into),
             mentions: context.mentions.iter().map(Into::into).collect(),
+            link_preview: context.link_preview.as_deref().map(Into::into),
             reactions: context.reactions.into_iter().map(reaction).collect(),
             created_at: at.into(),
         }

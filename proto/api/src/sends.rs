@@ -51,6 +51,12 @@ pub struct OutgoingMessage {
     /// Non-members are dropped.
     #[schema(max_items = 64, nullable = false)]
     pub mentions: Option<Vec<Name>>,
+    /// Mentions every member of a group or channel, as `@all` does. Needs the capability `mention_all`.
+    #[schema(nullable = false)]
+    pub mention_all: Option<bool>,
+    /// A preview of a link in the text, usually from `POST /v1/link-previews`.
+    #[schema(nullable = false)]
+    pub link_preview: Option<crate::link_previews::LinkPreview>,
     /// The application's own data.
     #[schema(nullable = false)]
     pub custom: Option<Custom>,

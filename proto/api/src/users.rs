@@ -60,6 +60,8 @@ pub struct UserPolicies {
     pub start_encryption: Policy,
     /// Who may set a user's display name and avatar.
     pub set_profile: Policy,
+    /// Whether `POST /v1/link-previews` is allowed.
+    pub link_previews: bool,
 }
 
 /// A stored avatar.

@@ -93,6 +93,12 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
             by: by.as_str().to_owned(),
             seconds: change::retention_to_wire(*retention),
         }),
+        Command::ClearHistory { user, up_to } => {
+            Wire::ClearHistory(log::ClearHistory { user: user.to_string(), up_to: up_to.0 })
+        }
+        Command::MarkUnread { user, marked } => {
+            Wire::MarkUnread(log::MarkUnread { user: user.to_string(), marked: *marked })
+        }
         Command::Cleanup(command) => cleanup_to_wire(command),
         Command::MarkExpired { up_to } => Wire::MarkExpired(log::MarkExpired { up_to: up_to.0 }),
         Command::Expire { up_to, cluster_retention } => Wire::Expire(log::Expire {
@@ -186,6 +192,7 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
                 }
             }
             MessageOp::Delete => Wire::Delete(frames::Empty {}),
+            MessageOp::Pin(pinned) => Wire::Pin(*pinned),
             MessageOp::React(reaction) => Wire::React(reaction.clone()),
         }),
     }
@@ -337,6 +344,14 @@ pub(super) fn from_wire(
             by: convert::user("set_retention.by", &set.by)?,
             retention: change::retention_from_wire(set.seconds),
         },
+        Wire::ClearHistory(clear) => Command::ClearHistory {
+            user: convert::user("clear_history.user", &clear.user)?,
+            up_to: Seq(clear.up_to),
+        },
+        Wire::MarkUnread(mark) => Command::MarkUnread {
+            user: convert::user("mark_unread.user", &mark.user)?,
+            marked: mark.marked,
+        },
         Wire::DeleteMessage(delete) => {
             Command::Cleanup(CleanupCommand::DeleteMessage { seq: Seq(delete.seq) })
         }
@@ -403,6 +418,7 @@ fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage,
                 MessageOp::Edit(MessageEdit { text, metadata, stores_unchanged })
             }
             Wire::Delete(_) => MessageOp::Delete,
+            Wire::Pin(pinned) => MessageOp::Pin(pinned),
             Wire::React(reaction) => MessageOp::React(reaction),
         },
     })

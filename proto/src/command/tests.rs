@@ -351,7 +351,19 @@ fn moderation_command() -> impl Strategy<Value = Command> {
                 on: flag,
             }),
             own(UserCommand::Rewind { conversation: id, last_seq: seq }),
-            own(UserCommand::SetMuted { conversation: id, muted: flag, last_seq: seq }),
+            own(UserCommand::SetNotifications {
+                conversation: id,
+                level: chat::NotificationLevel::from_flags(flag, seq.0 % 2 == 1),
+                last_seq: seq,
+            }),
+            Command::Conversation {
+                id,
+                command: chat::Command::ClearHistory { user: user.clone(), up_to: seq },
+            },
+            Command::Conversation {
+                id,
+                command: chat::Command::MarkUnread { user: user.clone(), marked: flag },
+            },
             own(UserCommand::ListBlock { other: user, entry }),
             Command::Report(ReportCommand::Create(Box::new(report))),
             Command::Report(ReportCommand::Delete(seq.0)),

@@ -112,11 +112,14 @@ fn to_wire(command: &UserCommand) -> Wire {
             let conversation = convert::conversation_bytes(*conversation);
             Wire::RemoveFromList(log::RemoveFromList { conversation, left: left.0 })
         }
-        UserCommand::SetMuted { conversation, muted, last_seq } => Wire::SetMuted(log::SetMuted {
-            conversation: convert::conversation_bytes(*conversation),
-            muted: *muted,
-            last_seq: last_seq.0,
-        }),
+        UserCommand::SetNotifications { conversation, level, last_seq } => {
+            Wire::SetMuted(log::SetMuted {
+                conversation: convert::conversation_bytes(*conversation),
+                muted: *level == chat::NotificationLevel::None,
+                mentions_only: *level == chat::NotificationLevel::Mentions,
+                last_seq: last_seq.0,
+            })
+        }
         UserCommand::SetListFlag { conversation, flag, on } => {
             Wire::SetListFlag(log::SetListFlag {
                 conversation: convert::conversation_bytes(*conversation),
@@ -236,9 +239,9 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             )?,
             left: ChangeNumber(remove.left),
         },
-        Wire::SetMuted(set) => UserCommand::SetMuted {
+        Wire::SetMuted(set) => UserCommand::SetNotifications {
             conversation: convert::conversation("set_muted.conversation", &set.conversation)?,
-            muted: set.muted,
+            level: chat::NotificationLevel::from_flags(set.muted, set.mentions_only),
             last_seq: Seq(set.last_seq),
         },
         Wire::SetListFlag(set) => UserCommand::SetListFlag {

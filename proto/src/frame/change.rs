@@ -32,6 +32,7 @@ impl TryFrom<frames::ChangeMessage> for ChangeRequest {
             op: match change.op.ok_or_else(|| DecodeError::missing("op"))? {
                 Wire::Edit(text) => MessageOp::edit(text),
                 Wire::Delete(_) => MessageOp::Delete,
+                Wire::Pin(pinned) => MessageOp::Pin(pinned),
                 Wire::React(reaction) => MessageOp::React(reaction),
             },
         })

@@ -157,6 +157,8 @@ codes! {
     TooManyReactions = "too_many_reactions", 422, false, "Too many reactions";
     /// The message has reached the edit limit, which is `expected`.
     TooManyEdits = "too_many_edits", 422, false, "Too many edits";
+    /// The conversation has reached the limit on pinned messages, which is `expected`. Unpin one first.
+    TooManyPins = "too_many_pins", 422, false, "Too many pinned messages";
     /// The message exceeds the mention limit, which is `expected`.
     TooManyMentions = "too_many_mentions", 422, false, "Too many mentions";
     /// The user has reached the limit on blocked users, which is `expected`.
@@ -171,7 +173,7 @@ codes! {
     /// The user would exceed the storage quota, which is `expected`, in bytes.
     QuotaExceeded = "quota_exceeded", 422, false, "The storage quota is exceeded";
     /// The node is not configured for this kind of push target, or is not allowed to connect to
-    /// this target.
+    /// this target or to this linked page.
     TargetNotAllowed = "target_not_allowed", 422, false, "The push target is not allowed";
     /// The application's before-send hook rejected the request.
     MessageRejected = "message_rejected", 422, false, "The message was rejected";

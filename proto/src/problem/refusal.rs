@@ -42,6 +42,7 @@ impl From<&Refusal> for ProblemCode {
             Refusal::StaleMembers { .. } => ProblemCode::StaleMembers,
             Refusal::TooManyReactions { .. } => ProblemCode::TooManyReactions,
             Refusal::TooManyEdits { .. } => ProblemCode::TooManyEdits,
+            Refusal::TooManyPins { .. } => ProblemCode::TooManyPins,
             Refusal::TooManyMentions { .. } => ProblemCode::TooManyMentions,
             Refusal::TooManyRegistrations { .. } => ProblemCode::TooManyRegistrations,
             Refusal::NoSuchRegistration => ProblemCode::NoSuchRegistration,
@@ -78,6 +79,7 @@ impl From<&Refusal> for Problem {
             | Refusal::TooManyMembers { limit }
             | Refusal::TooManyReactions { limit }
             | Refusal::TooManyEdits { limit }
+            | Refusal::TooManyPins { limit }
             | Refusal::TooManyRevocations { limit }
             | Refusal::TooManyBlocks { limit }
             | Refusal::TooManyReports { limit }
@@ -148,6 +150,7 @@ impl From<&Refusal> for Problem {
             | Refusal::TooManyMembers { limit }
             | Refusal::TooManyReactions { limit }
             | Refusal::TooManyEdits { limit }
+            | Refusal::TooManyPins { limit }
             | Refusal::TooManyRevocations { limit }
             | Refusal::TooManyBlocks { limit }
             | Refusal::TooManyReports { limit }

@@ -70,6 +70,11 @@ pub fn encode_head(head: &ConversationHead) -> Bytes {
     }
     head.tags.iter().for_each(|tag| wire::string(&mut out, 44, tag.as_str()));
     head.avatar.iter().for_each(|digest| wire::bytes(&mut out, 45, &digest.0));
+    if !head.pins.is_empty() {
+        wire::nested(&mut out, 46, |out| {
+            head.pins.iter().for_each(|seq| prost::encoding::encode_varint(seq.0, out));
+        });
+    }
     wire::boolean(&mut out, 80, head.deleted);
     wire::shrink_to_bytes(out)
 }
@@ -117,6 +122,7 @@ pub fn decode_head(bytes: &[u8]) -> Result<ConversationHead, DecodeError> {
         deleted: row.deleted,
         imported: Seq(row.imported_up_to),
         has_threads: row.has_threads,
+        pins: row.pins.into_iter().map(Seq).collect(),
         managed: row.managed.map(Into::into),
         tags: crate::group_settings::tags_from_wire("head.tags", &row.tags)?,
         avatar: convert::optional_digest("head.avatar_digest", &row.avatar_digest)?,
@@ -212,6 +218,8 @@ pub fn encode_member_progress(member: &Member, progress: UserProgress) -> Bytes 
         joined_at_seq: member.joined_at.0,
         joined_change: member.joined_change.0,
         passive: member.passive,
+        cleared_up_to: member.cleared.map(|seq| seq.0),
+        marked_unread: member.marked_unread,
         delivered: progress.delivered.0,
         read: progress.read.0,
         public_read: progress.public_read.0,
@@ -240,6 +248,8 @@ pub fn decode_member_progress(bytes: &[u8]) -> Result<(Member, UserProgress), De
         joined_at: Seq(row.joined_at_seq),
         joined_change: ChangeNumber(row.joined_change),
         passive: row.passive,
+        cleared: row.cleared_up_to.map(Seq),
+        marked_unread: row.marked_unread,
     };
     let delivered = Seq(row.delivered);
     let read = Seq(row.read);

@@ -106,9 +106,23 @@ pub fn decode_revoked_invitations(bytes: &[u8]) -> Result<BTreeSet<InvitationId>
 }
 
 pub(crate) fn report_to_wire(report: &Report) -> rows::Report {
-    let ReportContext { sender_name, attachment_uris, files, custom, mentions, reactions } =
-        report.context.clone();
-    let body = Body { attachment_uris, attachments: files, custom, mentions, ..Body::default() };
+    let ReportContext {
+        sender_name,
+        attachment_uris,
+        files,
+        custom,
+        mentions,
+        link_preview,
+        reactions,
+    } = report.context.clone();
+    let body = Body {
+        attachment_uris,
+        attachments: files,
+        custom,
+        mentions,
+        link_preview,
+        ..Body::default()
+    };
     let reaction = |(user, text): (UserId, String)| frames::Reaction {
         user: user.to_string(),
         text,
@@ -140,6 +154,7 @@ pub(crate) fn report_from_wire(wire: rows::Report) -> Result<Report, DecodeError
         files: body.attachments,
         custom: body.custom,
         mentions: body.mentions,
+        link_preview: body.link_preview,
         reactions: wire.reactions.into_iter().map(reaction).collect::<Result<_, DecodeError>>()?,
     };
     Ok(Report {

@@ -55,6 +55,7 @@ fn head() -> impl Strategy<Value = ConversationHead> {
                     deleted: last_seq.0 % 2 == 1,
                     imported: chat::Seq(last_seq.0 / 2),
                     has_threads: last_seq.0 % 3 == 1,
+                    pins: (0..last_seq.0 % 3).map(|back| chat::Seq(last_seq.0 - back)).collect(),
                     encryption: extra.2,
                     channel: (last_change.0 % 2 == 1).then_some(chat::ChannelHead {
                         member_count: last_seq.0,
@@ -128,7 +129,7 @@ proptest! {
     ) {
         let role = [Role::Member, Role::Admin, Role::Owner][role];
         let joined_change = ChangeNumber(other.0);
-        let member = Member { role, joined_at: one, joined_change, passive: false };
+        let member = Member { role, joined_at: one, joined_change, passive: false, cleared: (one.0 % 2 == 0).then_some(other), marked_unread: one.0 % 3 == 0 };
         prop_assert_eq!(decode_member(&encode_member(&member)), Ok(member));
         let in_channel = chat::ChannelMember { member, read: other };
         prop_assert_eq!(decode_channel_member(&encode_channel_member(&in_channel)), Ok(in_channel));

@@ -149,6 +149,7 @@ fn changes() -> Vec<(&'static str, ChangeKind)> {
         ("role_set", ChangeKind::RoleSet { member: user("bob"), role: Role::Admin }),
         ("added", ChangeKind::Added { members: [user("bob"), user("carol")].into() }),
         ("updated", ChangeKind::Updated),
+        ("pinned", ChangeKind::Pinned { seq, pinned: true }),
         ("retention_set", ChangeKind::RetentionSet { retention: Some(chat::Retention(86_400)) }),
         ("removed", ChangeKind::Removed { member: user("bob"), promoted: Some(user("carol")) }),
     ]
@@ -208,7 +209,8 @@ fn entry_summary() -> chat::EntrySummary {
         last_seq: Seq(300),
         delivered: Seq(299),
         unseen: Seq(298),
-        unread: chat::Unread { count: 3, is_capped: true },
+        unread: chat::Unread { count: 3, is_capped: true, is_marked: false },
+        mentions: 0,
         has_just_joined: false,
         is_unlisted: false,
     }

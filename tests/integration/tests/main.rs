@@ -21,6 +21,7 @@ mod changes;
 mod channels;
 mod conformance;
 mod connection_balance;
+mod daily_use;
 mod damage;
 mod data_ownership;
 mod deleted_users;

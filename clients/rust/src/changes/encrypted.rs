@@ -31,7 +31,7 @@ impl RelationOp {
                 (RelationKind::Edit, edit.text.as_ref()?)
             }
             MessageOp::React(reaction) => (RelationKind::Reaction, reaction),
-            MessageOp::Edit(_) | MessageOp::Delete => return None,
+            MessageOp::Edit(_) | MessageOp::Delete | MessageOp::Pin(_) => return None,
         };
         Some(RelationOp { kind, text: text.clone() })
     }

@@ -44,6 +44,7 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
         | ServerFrame::Resume(_)
         | ServerFrame::Left(_)
         | ServerFrame::ListChanged(_)
+        | ServerFrame::EntryChanged(_)
         | ServerFrame::Nodes(_)
         | ServerFrame::Partial(_)
         | ServerFrame::NewGroup(_) => None,

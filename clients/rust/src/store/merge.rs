@@ -124,6 +124,7 @@ pub(crate) fn target_seq(change: &frames::Change) -> Option<u64> {
         | Kind::Added(_)
         | Kind::Removed(_)
         | Kind::RetentionSet(_)
+        | Kind::Pinned(_)
         | Kind::Updated(_) => None,
     }
 }
@@ -170,6 +171,7 @@ pub(crate) fn apply_change(message: &mut frames::Message, change: &frames::Chang
         | Kind::Added(_)
         | Kind::Removed(_)
         | Kind::RetentionSet(_)
+        | Kind::Pinned(_)
         | Kind::Updated(_) => {}
     }
 }

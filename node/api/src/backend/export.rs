@@ -314,7 +314,14 @@ fn membership(
 ) -> ExportLine {
     let (muted, pinned, archived) =
         entry.map(|it| (it.muted, it.pinned, it.archived)).unwrap_or_default();
-    let state = MembershipState { muted, pinned, archived, read: view.user_progress(user).read.0 };
+    let notifications = entry.map(ConversationListEntry::notifications).unwrap_or_default().into();
+    let state = MembershipState {
+        muted,
+        notifications,
+        pinned,
+        archived,
+        read: view.user_progress(user).read.0,
+    };
     let role = view.members.get(user).map(|(member, _)| Role::from(member.role));
     let conversation_id = id.into();
     match &view.head.kind {

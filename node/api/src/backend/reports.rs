@@ -271,6 +271,7 @@ impl ApiState {
             files: body.attachments,
             custom: body.custom,
             mentions: body.mentions,
+            link_preview: body.link_preview,
             reactions: patch.reactions.into_iter().map(|(user, it)| (user, it.text)).collect(),
         };
         Ok(Report {

@@ -53,6 +53,7 @@ fn server_frames() -> Vec<FrameSpec> {
         FrameSpec::of::<server::ChannelsFrame>("channels"),
         FrameSpec::of::<server::HeadsFrame>("heads"),
         FrameSpec::of::<server::ListChangedFrame>("listChanged"),
+        FrameSpec::of::<server::EntryChangedFrame>("entryChanged"),
         FrameSpec::of::<server::PresenceFrame>("presence"),
         FrameSpec::of::<server::ErrorFrame>("error"),
         FrameSpec::of::<server::GoAwayFrame>("goAway"),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use api_types::assets::FileContent;
+use api_types::assets::image_media_type;
 use api_types::reads::ConsistencyQuery;
 use api_types::scalars;
 use api_types::users::{StoredAvatar, avatar_version};
@@ -114,7 +115,7 @@ pub(crate) async fn show(
 /// Reads an avatar from the body of a request.
 pub(super) async fn read_image(body: Body) -> Result<Vec<u8>, ApiError> {
     let image = read_body(body, AVATAR_BYTES_MAX).await?;
-    if media_type(&image).is_none() {
+    if image_media_type(&image).is_none() {
         let detail = "an avatar must be a PNG, JPEG or WebP image";
         return Err(Problem::new(ProblemCode::UnsupportedMediaType, detail).into());
     }
@@ -126,7 +127,7 @@ pub(super) fn respond_with_image(
     image: Vec<u8>,
     request_headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
-    let Some(media_type) = media_type(&image) else {
+    let Some(media_type) = image_media_type(&image) else {
         return Err(Problem::new(ProblemCode::NotFound, "there is no avatar").into());
     };
     // The same bytes as in `avatar_version`.
@@ -146,30 +147,17 @@ fn require_me(user: &str) -> Result<(), Problem> {
     if user == "me" { Ok(()) } else { Err(Problem::new(ProblemCode::NotAllowed, detail)) }
 }
 
-/// Returns the media type of `image`, if it starts with the signature of an allowed format.
-fn media_type(image: &[u8]) -> Option<&'static str> {
-    if image.starts_with(b"\x89PNG\r\n\x1a\n") {
-        Some("image/png")
-    } else if image.starts_with(b"\xff\xd8\xff") {
-        Some("image/jpeg")
-    } else if image.starts_with(b"RIFF") && image.get(8..12) == Some(b"WEBP".as_slice()) {
-        Some("image/webp")
-    } else {
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn only_png_jpeg_and_webp_are_avatars() {
-        assert_eq!(media_type(b"\x89PNG\r\n\x1a\n"), Some("image/png"));
-        assert_eq!(media_type(b"\xff\xd8\xff\xe0"), Some("image/jpeg"));
-        assert_eq!(media_type(b"RIFF1234WEBPVP8 "), Some("image/webp"));
+        assert_eq!(image_media_type(b"\x89PNG\r\n\x1a\n"), Some("image/png"));
+        assert_eq!(image_media_type(b"\xff\xd8\xff\xe0"), Some("image/jpeg"));
+        assert_eq!(image_media_type(b"RIFF1234WEBPVP8 "), Some("image/webp"));
         for other in ["", "<svg/>", "<html>..WEBP", "GIF89a", "RIFF1234WAVE", "RIFF"] {
-            assert_eq!(media_type(other.as_bytes()), None, "{other}");
+            assert_eq!(image_media_type(other.as_bytes()), None, "{other}");
         }
     }
 }

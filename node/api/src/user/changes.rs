@@ -247,7 +247,7 @@ pub(crate) async fn list(
 impl ApiState {
     /// Proposes an edit, deletion or reaction. Without a `change_id` from the client a random one
     /// is used, so repeated requests are not deduplicated.
-    async fn change_message(
+    pub(super) async fn change_message(
         &self,
         caller: &Identity,
         message: &str,

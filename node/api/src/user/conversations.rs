@@ -13,7 +13,9 @@ use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use chat::limits::NAME_BYTES_MAX;
-use chat::{ConversationId, ConversationKind, ListTarget, Permissions, Timestamp, UserId};
+use chat::{
+    ConversationId, ConversationKind, ListTarget, NotificationLevel, Permissions, Timestamp, UserId,
+};
 use cluster_config::FeatureLevel;
 use proto::{Destination, Problem, ProblemCode};
 use shard::read::conversation_lists::{
@@ -72,6 +74,7 @@ pub(crate) async fn list(
     }
     let config = state.cluster.config();
     let owner = TokenOwner::new(config.cluster.as_str(), config.history_epoch, user);
+    let is_changes = since.is_some();
     let page = match since {
         Some(_) if filter != ListFilter::default() || name.is_some() => {
             return Err(invalid_field("since", "cannot be combined with a filter").into());
@@ -93,15 +96,19 @@ pub(crate) async fn list(
     };
     let token = BASE64.encode(page.token.to_bytes());
     let next_after = page.next_after.map(|(at, id)| format!("{at}-{id}"));
-    let entries = page.entries.into_iter().map(|(summary, entry)| {
-        let ListEntry { added_at, pinned, archived, muted, .. } = entry;
-        (summary, OwnEntry { added_at, pinned, archived, muted })
-    });
+    let entries = page.entries.into_iter().map(|(summary, entry)| (summary, OwnEntry::new(&entry)));
+    let described = state.describe_entries(user, entries.collect()).await?;
+    let (hidden, conversations): (Vec<_>, Vec<_>) = described.into_iter().partition(|it| it.hidden);
+    let mut removed = Vec::from_iter(page.removed.into_iter().map(Into::into));
+    if is_changes {
+        removed.extend(hidden.iter().map(|it| it.conversation_id.clone()));
+    }
     Ok(Json(ConversationPage {
-        conversations: state.describe_entries(user, entries.collect()).await?,
+        conversations,
+        hidden,
         unavailable: page.unavailable.iter().map(unavailable_entry).collect(),
         incomplete: page.is_incomplete,
-        removed: page.removed.into_iter().map(Into::into).collect(),
+        removed,
         next_after: next_after.or(page.has_more_changes.then(|| token.clone())),
         token,
     }))
@@ -136,12 +143,9 @@ pub(crate) async fn show(
         barrier.map_err(|error| problems::from_route(&error))?;
     }
     // A member can learn of a conversation before it is on their list.
-    let entry = state.shards.list_entry(user, id).await?;
-    let flags = entry.map_or_else(OwnEntry::default, |entry| {
-        let chat::ConversationListEntry { at: added_at, pinned, archived, muted, .. } = entry;
-        OwnEntry { added_at, pinned, archived, muted }
-    });
-    let summary = state.lists.summary(user, id).await?.ok_or_else(not_found)?;
+    let entry = state.shards.list_entry(user, id).await?.map(|entry| ListEntry::new(id, entry));
+    let flags = entry.as_ref().map(OwnEntry::new).unwrap_or_default();
+    let summary = state.lists.summary(user, id, entry.as_ref()).await?.ok_or_else(not_found)?;
     let described = state.describe_entries(user, vec![(summary, flags)]).await?.pop();
     Ok(Json(described.ok_or_else(not_found)?))
 }
@@ -152,7 +156,14 @@ struct OwnEntry {
     added_at: Timestamp,
     pinned: bool,
     archived: bool,
-    muted: bool,
+    notifications: NotificationLevel,
+}
+
+impl OwnEntry {
+    fn new(entry: &ListEntry) -> Self {
+        let ListEntry { added_at, pinned, archived, .. } = *entry;
+        Self { added_at, pinned, archived, notifications: entry.notifications() }
+    }
 }
 
 /// Parses the parameter `q`. A query without words, such as an emoji, is looked for as it is.
@@ -222,7 +233,8 @@ fn parse_token(field: &str, text: &str) -> Result<ListToken, Problem> {
 
 /// Count your unread messages.
 ///
-/// The number for an app's badge. Muted conversations are left out.
+/// The number for an app's badge. Muted conversations are left out, and those at the level `mentions` count
+/// only their mentions.
 #[utoipa::path(
     get,
     path = "/v1/unread",
@@ -278,8 +290,10 @@ fn list_entry(
     capabilities: Permissions,
     profiles: Vec<Profile>,
 ) -> api::Conversation {
-    let ConversationSummary { id, view, custom, other_members, messages, last_message } = summary;
+    let ConversationSummary { id, view, custom, other_members, messages, last_message, is_hidden } =
+        summary;
     let head = &view.head;
+    let cleared = view.members.get(user).and_then(|(member, _)| member.cleared);
     // Clients count unread messages from `read` on, so it covers what is not news.
     let progress = view.user_progress(user).at_least(view.news_after(user).unwrap_or_default());
     let (kind, peer, group_id, name) = match &head.kind {
@@ -330,7 +344,12 @@ fn list_entry(
         profiles,
         pinned: entry.pinned,
         archived: entry.archived,
-        muted: entry.muted,
+        muted: entry.notifications == NotificationLevel::None,
+        notifications: entry.notifications.into(),
+        marked_unread: messages.unread.is_marked,
+        cleared_up_to: cleared.map(|seq| seq.0),
+        hidden: is_hidden,
+        pins: view.pins(user).into_iter().map(|seq| seq.0).collect(),
         delivered: progress.delivered.0,
         read: progress.read.0,
         unreadable: unreadable

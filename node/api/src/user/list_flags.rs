@@ -1,27 +1,128 @@
-//! Endpoints that mute, pin and archive a conversation, on the caller's own list.
+//! Endpoints that change how a conversation appears to the caller alone: its notification level, whether it is
+//! pinned, archived or marked as unread, and how much of its history is deleted.
 
 use std::sync::Arc;
 
+use api_types::conversations::{ClearHistoryQuery, SetNotificationsRequest};
 use api_types::scalars;
 use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{
-    ConversationId, ConversationKind, ListFlag, ListTarget, Outcome, Refusal, Seq, UserCommand,
-    UserId,
+    Command, ConversationId, ConversationKind, ListFlag, ListTarget, NotificationLevel, Outcome,
+    Refusal, Seq, UserCommand, UserId,
 };
+use cluster_config::FeatureLevel;
 use proto::{Problem, ProblemCode};
+use session::send::Proposal;
 use shard::read::conversation_lists::NewEntry;
-use shard::read::history::Consistency;
+use shard::read::history::{Consistency, VisibleHistory};
 
 use crate::ApiState;
 use crate::caller::Caller;
-use crate::extract::{PathParam, invalid_field};
+use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
 use crate::problems::ApiError;
 use crate::proposals::require_accepted;
 
+/// Set a conversation's notification level.
+///
+/// It decides which messages cause push notifications and count in `GET /v1/unread`. All of them are still
+/// delivered. If the level rises, only later messages cause notifications.
+#[utoipa::path(
+    put,
+    path = "/v1/conversations/{conversation}/notifications",
+    operation_id = "setNotifications",
+    tag = "Conversations",
+    params(("conversation" = scalars::ConversationId, Path, description = "The conversation id.")),
+    request_body = SetNotificationsRequest,
+    responses((status = 204, description = "The conversation has this level.")),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_a_member", "not_allowed"]))),
+)]
+pub(crate) async fn set_notifications(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiJson(request): ApiJson<SetNotificationsRequest>,
+) -> Result<StatusCode, ApiError> {
+    let level = request.level.into();
+    if level == NotificationLevel::Mentions {
+        state.require_level(FeatureLevel::THIRD, "the level `mentions`")?;
+    }
+    state.set_notifications(&caller.user, &id, level).await
+}
+
+/// Mark a conversation as unread.
+///
+/// It is listed with `markedUnread` on all of your devices, until one of them confirms reading any of its messages.
+/// Your read position, and the receipts that others see, do not change.
+#[utoipa::path(
+    put,
+    path = "/v1/conversations/{conversation}/unread",
+    operation_id = "markUnread",
+    tag = "Conversations",
+    params(("conversation" = scalars::ConversationId, Path, description = "The conversation id.")),
+    responses((status = 204, description = "The conversation is marked.")),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_a_member", "not_allowed"]))),
+)]
+pub(crate) async fn mark_unread(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let command = Command::MarkUnread { user: caller.user, marked: true };
+    state.update_member(parse_id(&id)?, command).await
+}
+
+/// Remove the mark that a conversation is unread.
+///
+/// Messages that you have not read stay unread.
+#[utoipa::path(
+    delete,
+    path = "/v1/conversations/{conversation}/unread",
+    operation_id = "unmarkUnread",
+    tag = "Conversations",
+    params(("conversation" = scalars::ConversationId, Path, description = "The conversation id.")),
+    responses((status = 204, description = "The conversation is not marked.")),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_a_member", "not_allowed"]))),
+)]
+pub(crate) async fn unmark_unread(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let command = Command::MarkUnread { user: caller.user, marked: false };
+    state.update_member(parse_id(&id)?, command).await
+}
+
+/// Delete a conversation for yourself.
+///
+/// Hides the messages that it has now from your history, search, files and counts, for good. Your list leaves the
+/// conversation out until its next message. You stay a member. The others keep everything, and notice nothing.
+#[utoipa::path(
+    delete,
+    path = "/v1/conversations/{conversation}/history",
+    operation_id = "clearHistory",
+    tag = "Conversations",
+    params(("conversation" = scalars::ConversationId, Path, description = "The conversation id."), ClearHistoryQuery),
+    responses((status = 204, description = "The messages are hidden from you.")),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_a_member", "not_allowed", "beyond_end"]))),
+)]
+pub(crate) async fn clear_history(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiQuery(query): ApiQuery<ClearHistoryQuery>,
+) -> Result<StatusCode, ApiError> {
+    let (id, user) = (parse_id(&id)?, caller.user);
+    let up_to = match query.up_to {
+        Some(seq) => Seq(seq),
+        None => state.require_visible(&user, id).await?.last_seq,
+    };
+    state.update_member(id, Command::ClearHistory { user, up_to }).await
+}
+
 /// Mute a conversation.
 ///
-/// Its messages are still delivered, but cause no push notifications.
+/// The same as the notification level `none`.
 #[utoipa::path(
     put,
     path = "/v1/conversations/{conversation}/mute",
@@ -36,12 +137,12 @@ pub(crate) async fn mute(
     Caller(caller): Caller,
     PathParam(id): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    state.set_muted(&caller.user, &id, true).await
+    state.set_notifications(&caller.user, &id, NotificationLevel::None).await
 }
 
 /// Unmute a conversation.
 ///
-/// Only later messages cause push notifications.
+/// The same as the notification level `all`.
 #[utoipa::path(
     delete,
     path = "/v1/conversations/{conversation}/mute",
@@ -56,7 +157,7 @@ pub(crate) async fn unmute(
     Caller(caller): Caller,
     PathParam(id): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    state.set_muted(&caller.user, &id, false).await
+    state.set_notifications(&caller.user, &id, NotificationLevel::All).await
 }
 
 /// Pin a conversation.
@@ -136,7 +237,32 @@ pub(crate) async fn unarchive(
     state.set_flag(&caller.user, &id, ListFlag::Archived, false).await
 }
 
+fn parse_id(id: &str) -> Result<ConversationId, Problem> {
+    id.parse().map_err(|error| invalid_field("conversationId", error))
+}
+
 impl ApiState {
+    /// Proposes a command that changes the caller's own member row.
+    async fn update_member(
+        &self,
+        id: ConversationId,
+        command: Command,
+    ) -> Result<StatusCode, ApiError> {
+        let mut proposal = Proposal::new(id, command);
+        self.pipeline.prepare(&mut proposal).await?;
+        require_accepted(&self.propose_to_conversation(id, &proposal.command).await?.outcome)?;
+        Ok(StatusCode::NO_CONTENT)
+    }
+
+    async fn require_visible(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+    ) -> Result<VisibleHistory, Problem> {
+        let visible = self.history.visible_history(user, id, Consistency::Linearizable).await?;
+        visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))
+    }
+
     async fn set_flag(
         &self,
         user: &UserId,
@@ -152,15 +278,15 @@ impl ApiState {
         .await
     }
 
-    async fn set_muted(
+    async fn set_notifications(
         &self,
         user: &UserId,
         id: &str,
-        muted: bool,
+        level: NotificationLevel,
     ) -> Result<StatusCode, ApiError> {
-        self.update_entry(user, id, |conversation, last_seq| UserCommand::SetMuted {
+        self.update_entry(user, id, |conversation, last_seq| UserCommand::SetNotifications {
             conversation,
-            muted,
+            level,
             last_seq,
         })
         .await
@@ -173,10 +299,8 @@ impl ApiState {
         id: &str,
         command: impl FnOnce(ConversationId, Seq) -> UserCommand,
     ) -> Result<StatusCode, ApiError> {
-        let id: ConversationId =
-            id.parse().map_err(|error| invalid_field("conversationId", error))?;
-        let visible = self.history.visible_history(user, id, Consistency::Linearizable).await?;
-        let visible = visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+        let id = parse_id(id)?;
+        let visible = self.require_visible(user, id).await?;
         let command = command(id, visible.last_seq);
         let mut outcome = self.propose_to_user(user, &command).await?.outcome;
         if outcome == Outcome::Refused(Refusal::NoSuchConversation) {

@@ -49,6 +49,7 @@ pub(crate) async fn policies(State(state): State<Arc<ApiState>>, _: Caller) -> J
         set_retention: settings.set_retention.into(),
         start_encryption: settings.start_encryption.into(),
         set_profile: settings.set_profile.into(),
+        link_previews: settings.link_previews,
     })
 }
 

@@ -202,6 +202,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         set_retention: settings.set_retention.into(),
         start_encryption: settings.start_encryption.into(),
         set_profile: settings.set_profile.into(),
+        link_previews: settings.link_previews,
         user_search: settings.user_search,
         push_content: settings.push_content,
         message_retention: settings.message_retention.as_secs(),
@@ -231,11 +232,12 @@ pub(super) async fn change_settings(
     let dry_run = request.dry_run;
     // Validate all settings before changing any, so that an invalid one changes nothing.
     let changes = requested_settings(&request)?;
-    if request.set_profile.is_some()
+    let is_new = |it: &&Setting| matches!(it, Setting::SetProfile(_) | Setting::LinkPreviews(_));
+    if let Some(setting) = changes.iter().find(is_new)
         && admin.meta.config().level() < cluster_config::FeatureLevel::THIRD
     {
         let reason = "needs feature level 3; upgrade every node, and run `synod upgrade finish`";
-        return Err(invalid_field("set_profile", reason).into());
+        return Err(invalid_field(setting.name(), reason).into());
     }
     check_leader_zone(&admin.meta.config(), request.leader_zone.as_deref().unwrap_or_default())?;
     if let Some(out_of_bounds) = changes.iter().find(|setting| !setting.is_within_bounds()) {
@@ -289,6 +291,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.message_retention.map(Duration::from_secs).map(Setting::MessageRetention),
         request.storage_quota_bytes.map(Setting::StorageQuotaBytes),
         request.set_profile.map(|who| Setting::SetProfile(who.into())),
+        request.link_previews.map(Setting::LinkPreviews),
         request.user_search.map(Setting::UserSearch),
         request.push_content.map(Setting::PushContent),
         request.rebalance.map(Setting::Rebalance),
@@ -312,7 +315,7 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 19] = [
+    const SETTING_TESTS: [(&str, &str, &str); 20] = [
         (
             "leader_zone",
             "cluster-config/tests/planner.rs",
@@ -352,6 +355,11 @@ mod tests {
             "set_retention",
             "node/api/src/tests/policies.rs",
             "policies_bind_users_but_not_the_backend",
+        ),
+        (
+            "link_previews",
+            "tests/integration/tests/processes/link_previews.rs",
+            "preview_is_made_for_the_sender_and_only_if_allowed",
         ),
         (
             "set_profile",

@@ -173,6 +173,13 @@ impl BinaryCodec {
             }
             SessionOutput::ChannelHeads(heads) => channel_heads_frame(&heads),
             SessionOutput::Heads(heads) => heads_frame(&heads),
+            SessionOutput::EntryChanged(conversation, change) => {
+                ServerFrame::EntryChanged(frames::EntryChanged {
+                    conversation: id_bytes(conversation),
+                    marked_unread: change.marked_unread,
+                    cleared_up_to: change.cleared.map(|seq| seq.0),
+                })
+            }
             SessionOutput::ListChanged(flags) => list_changed_frame(flags),
             SessionOutput::CaughtUp => ServerFrame::CaughtUp(frames::CaughtUp {}),
             SessionOutput::Confirmed { tag, conversation, result } => {
@@ -341,9 +348,16 @@ fn heads_frame(heads: &[(ConversationId, Seq)]) -> ServerFrame {
 }
 
 fn list_changed_frame(flags: Option<chat::EntryFlags>) -> ServerFrame {
-    let frame = flags.map(|chat::EntryFlags { conversation, pinned, archived, muted }| {
-        frames::ListChanged { conversation: id_bytes(conversation), pinned, archived, muted }
-    });
+    let frame =
+        flags.map(|chat::EntryFlags { conversation, pinned, archived, muted, mentions_only }| {
+            frames::ListChanged {
+                conversation: id_bytes(conversation),
+                pinned,
+                archived,
+                muted,
+                mentions_only,
+            }
+        });
     ServerFrame::ListChanged(frame.unwrap_or_default())
 }
 

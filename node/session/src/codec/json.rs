@@ -15,9 +15,9 @@ mod statuses;
 use std::collections::BTreeMap;
 
 use api_types::frames::server::{
-    self, Batch, ChannelHead, ChannelsFrame, ConnectedFrame, ErrorFrame, GoAwayFrame, HeadsFrame,
-    ItemsFrame, ListChangedFrame, MissedFrame, PartialFrame, PresenceFrame, ReadFrame, ResumeFrame,
-    ServerItem, TypingFrame,
+    self, Batch, ChannelHead, ChannelsFrame, ConnectedFrame, EntryChangedFrame, ErrorFrame,
+    GoAwayFrame, HeadsFrame, ItemsFrame, ListChangedFrame, MissedFrame, PartialFrame,
+    PresenceFrame, ReadFrame, ResumeFrame, ServerItem, TypingFrame,
 };
 use api_types::frames::{self, InboundFrame, InvalidItem, JsonError, PayloadItem, Recipient};
 use api_types::sends::{MessageEcho, SentMessage};
@@ -221,6 +221,9 @@ impl JsonCodec {
                 push_frame(&ChannelsFrame::new(id, heads.iter().map(channel_head).collect()), out);
             }
             SessionOutput::Heads(heads) => push_frame(&HeadsFrame::new(id, &heads), out),
+            SessionOutput::EntryChanged(conversation, change) => {
+                push_frame(&EntryChangedFrame::new(id, conversation, change), out)
+            }
             SessionOutput::ListChanged(flags) => push_frame(&ListChangedFrame::new(id, flags), out),
             SessionOutput::Failed(problem) => push_frame(&ErrorFrame::new(id, &problem), out),
             SessionOutput::Resume { token, reset } => {

@@ -224,6 +224,13 @@ impl Session {
             }
             Hint::Change(change) => self.deliveries.offer_change(change),
             Hint::Flags(flags) => return self.emit(SessionOutput::ListChanged(Some(**flags))),
+            Hint::Private(conversation, change) => {
+                self.emit(SessionOutput::EntryChanged(*conversation, *change));
+                self.deliveries.marked_unread.remove(conversation);
+                self.deliveries.marked_unread.extend(change.marked_unread.then_some(*conversation));
+                // The position says from where on messages and their changes may be sent.
+                self.deliveries.request_refresh(*conversation)
+            }
             Hint::MembershipChanged(conversation) => {
                 self.deliveries.start_channel_after(*conversation, Seq(0));
                 self.deliveries.request_refresh(*conversation)

@@ -69,7 +69,9 @@ impl Session {
             cursor.delivered = cursor.delivered.max(seq.min(last_seq));
         }
         let confirmed = if read.is_some() { cursor.read } else { cursor.delivered };
-        if seq <= confirmed || planted::bug(planted::Bug::ConfirmNotWritten) {
+        // Reading removes the user's mark, even if it moves no cursor.
+        let removes_mark = read.is_some() && self.deliveries.marked_unread.contains(&conversation);
+        if (seq <= confirmed && !removes_mark) || planted::bug(planted::Bug::ConfirmNotWritten) {
             return self.emit_confirmed(tag, conversation, Ok(cursor));
         }
         let user = identity.user.clone();

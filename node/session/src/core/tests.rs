@@ -84,6 +84,7 @@ fn position_at(next: u64, last: u64) -> DevicePosition {
         next_change: ChangeNumber(1),
         last_change: ChangeNumber(0),
         confirmed_change: ChangeNumber(0),
+        is_marked_unread: false,
     }
 }
 

@@ -254,7 +254,7 @@ fn position(
 ) -> Result<Option<(DevicePosition, Timestamp)>, StoreError> {
     let Some(member) = replica.member(id, &identity.user)? else { return Ok(None) };
     let Some(head) = replica.head(id)? else { return Ok(None) };
-    let visible_from = history::visible_from(&head, &member);
+    let visible_from = head.deliverable_from(&member);
     let start = start.resolve(replica, id, &identity.user, head.last_seq)?;
     let cursor = replica.cursor(id, identity.device)?;
     let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
@@ -281,6 +281,7 @@ fn position(
         next_change,
         last_change: head.last_change,
         confirmed_change: cursor.changes,
+        is_marked_unread: member.marked_unread,
     };
     Ok(Some((position, head.last_at)))
 }

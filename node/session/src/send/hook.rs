@@ -160,7 +160,7 @@ pub(super) fn author(proposal: &Proposal) -> Option<(&UserId, Permissions)> {
         Command::Change(ChangeMessage { by, op, .. }) => match op {
             MessageOp::Edit(_) => Some((by, Permission::Edit.into())),
             MessageOp::React(text) if !text.is_empty() => Some((by, Permission::React.into())),
-            MessageOp::React(_) | MessageOp::Delete => None,
+            MessageOp::React(_) | MessageOp::Delete | MessageOp::Pin(_) => None,
         },
         _ => None,
     }
@@ -202,6 +202,8 @@ pub(super) fn describe(
                 reply_to: body.reply_to.map(canonical_id),
                 thread_id: body.thread.map(canonical_id),
                 mentions: body.mentions.iter().map(Into::into).collect(),
+                mention_all: body.mention_all,
+                link_preview: body.link_preview.as_deref().map(Into::into),
                 custom: body.custom.as_ref().map(Into::into),
                 system: body.system,
                 encrypted: body.encrypted.is_some(),
@@ -298,6 +300,8 @@ fn text_by(author: &UserId, device: DeviceId, text: &str) -> HookMessage {
         reply_to: None,
         thread_id: None,
         mentions: Vec::new(),
+        mention_all: false,
+        link_preview: None,
         custom: None,
         system: false,
         encrypted: false,

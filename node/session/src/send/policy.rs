@@ -194,6 +194,9 @@ impl Policies {
         if settings.start_encryption != Policy::Anyone || head.encryption.is_some() {
             capabilities = capabilities.without(Permission::Encrypt);
         }
+        if self.level() < cluster_config::FeatureLevel::THIRD {
+            capabilities = capabilities.without(Permission::Pin).without(Permission::MentionAll);
+        }
         capabilities
     }
 
@@ -212,6 +215,7 @@ impl Policies {
             Command::Change(change) => match &change.op {
                 MessageOp::Edit(edit) => (&change.by, change.device, edit.byte_len()),
                 MessageOp::React(reaction) => (&change.by, change.device, reaction.len()),
+                MessageOp::Pin(_) => (&change.by, change.device, 0),
                 MessageOp::Delete => return Ok(()),
             },
             _ => return Ok(()),

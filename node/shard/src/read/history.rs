@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::Instant;
 
-pub use range::{Direction, MessageRange, changes_visible_from, visible_from};
+pub use range::{Direction, MessageRange, changes_visible_from};
 
 pub use delivery_status::DeliveryStatuses;
 pub use device_start::DeviceStart;
@@ -41,7 +41,10 @@ pub(crate) use lookup::{QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, resolve_name};
 pub use lookup::{SESSION_STALENESS_MAX, catch_up, find_account};
 pub use send_counters::{SendCounters, device_ids};
 pub use seq_ranges::SeqRanges;
-pub use unread::{UnreadMessages, delivered_up_to, newest_notifying, unread_messages};
+pub use unread::{
+    MentionSearch, UnreadMessages, delivered_up_to, is_hidden, newest_mention, newest_notifying,
+    unread_messages,
+};
 pub use user_content::{Participation, SentMessages, conversations_ever_joined};
 
 use crate::problems;
@@ -163,6 +166,10 @@ pub struct VisibleHistory {
     pub last_seq: Seq,
     /// Where the history that the user may see starts.
     pub visible_from: Seq,
+    /// See [`ConversationHead::deliverable_from`]. A node of version 0.2 does not say, and there it is
+    /// `visible_from`.
+    #[serde(default)]
+    pub deliverable_from: Option<Seq>,
     /// The inclusive range of sequences that the user could have read but that have expired; may be
     /// empty.
     pub expired: (Seq, Seq),
@@ -243,18 +250,20 @@ pub fn visible_history(
             ConversationKind::Group { .. } => Err(Problem::from_code(ProblemCode::NotAMember)),
         };
     };
-    let visible_from = self::visible_from(&head, &member);
-    let expired = (range::permitted_from(&head.kind, &member), head.expired);
+    let visible_from = head.visible_from(&member);
+    let expired = (head.permitted_from(&member), head.expired);
     let changes_from = changes_visible_from(&head.kind, &member);
     let last_seq = head.last_seq;
     let last_change = head.last_change;
     let has_patches = head.has_patches();
+    let deliverable_from = Some(head.deliverable_from(&member));
     let kind = Arc::new(head.kind);
     Ok(Some(VisibleHistory {
         id,
         kind,
         last_seq,
         visible_from,
+        deliverable_from,
         expired,
         changes_from,
         last_change,

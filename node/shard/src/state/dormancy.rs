@@ -40,12 +40,13 @@ pub(super) struct RecentWake {
     last_item: u64,
 }
 
-/// Returns the user who has moved a cursor, if no other member can see that. This is so for a hidden
-/// read of messages that were delivered before, and for a device that catches up with the user's others.
+/// Returns the user who has changed something that no other member can see. This is so for deleting the history
+/// for oneself, for the mark that a conversation is unread, for a hidden read of messages that were delivered
+/// before, and for a device that catches up with the user's others.
 pub(super) fn private_to(applied: &ApplyResult) -> Option<&UserId> {
     let Some(Event::CursorMoved { user, progress_before, progress_after, .. }) = &applied.event
     else {
-        return None;
+        return applied.writes.private.as_ref().map(|(user, _)| user);
     };
     // Unreadable ranges become public only as the public read position passes them.
     let is_private = progress_before.delivered == progress_after.delivered
@@ -78,7 +79,10 @@ impl Dormancy<'_> {
         let writes = &applied.writes;
         // Removing an ended device changes no position.
         let has_confirmed = writes.cursor.is_some_and(|device| state.cursors.contains_key(&device));
-        let has_changed = writes.head || writes.group_custom.is_some() || has_confirmed;
+        let has_changed = writes.head
+            || writes.group_custom.is_some()
+            || writes.private.is_some()
+            || has_confirmed;
         // Nearly every message ends here.
         if !has_changed || self.cached.dormant.as_ref().is_some_and(BTreeSet::is_empty) {
             self.repeat_recent_wake();

@@ -346,6 +346,10 @@ impl CommandExecutor {
         if let Some(event) = applied.event {
             push_shard_events(id, cached, event, &mut pending.events);
         }
+        if let Some((user, change)) = applied.writes.private {
+            let event = chat::UserEvent::PrivateChange(id, change);
+            pending.events.push(ShardEvent::User { user, event });
+        }
         let head = cached.state.as_ref().map(|state| &state.head);
         if let Some(up_to) = head.map(|head| head.expired).filter(|seq| *seq > expired_before) {
             pending.events.push(ShardEvent::Expired { conversation: id, up_to });

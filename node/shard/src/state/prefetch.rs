@@ -112,7 +112,7 @@ fn for_change(
     Ok(PrefetchResult { prefetched, dedup_key: Some(key), prior_seq: None })
 }
 
-/// Returns the deduplication record of `prior`, a deletion or a reaction. A reaction whose text is
+/// Returns the deduplication record of `prior`, a deletion, a pin or a reaction. A reaction whose text is
 /// gone cannot be compared, so it matches any reaction that is `retried`.
 fn derive_dedup_record(
     tables: &dyn Tables,
@@ -123,6 +123,7 @@ fn derive_dedup_record(
     let seq = prior.kind.seq().unwrap_or_default();
     let op = match (&prior.kind, retried) {
         (ChangeKind::Deleted { .. }, _) => MessageOp::Delete,
+        (ChangeKind::Pinned { pinned, .. }, _) => MessageOp::Pin(*pinned),
         (_, MessageOp::React(text)) => {
             let patch = read_patch(tables, pending, prior.conversation, seq)?;
             MessageOp::React(patch.reaction_set_by(prior).unwrap_or(text).to_owned())

@@ -6,7 +6,7 @@ use std::pin::pin;
 use chat::limits::{BACKUP_BATCH_ENTRIES_MAX, ENDED_DEVICES_MAX};
 use chat::{
     AccountState, Cleanup, CleanupCommand, Command, ConversationId, ConversationKind, DeviceId,
-    KeyBackupCommand, ListFlag, Seq, Timestamp, UserCommand, UserId,
+    KeyBackupCommand, ListFlag, NotificationLevel, Seq, Timestamp, UserCommand, UserId,
 };
 use futures::future::join;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
@@ -153,8 +153,12 @@ impl CleanupWorker {
             let clear = |flag| UserCommand::SetListFlag { conversation, flag, on: false };
             let commands = [
                 (
-                    entry.muted,
-                    UserCommand::SetMuted { conversation, muted: false, last_seq: Seq(0) },
+                    entry.notifications() != NotificationLevel::All,
+                    UserCommand::SetNotifications {
+                        conversation,
+                        level: NotificationLevel::All,
+                        last_seq: Seq(0),
+                    },
                 ),
                 (entry.pinned, clear(ListFlag::Pinned)),
                 (entry.archived, clear(ListFlag::Archived)),

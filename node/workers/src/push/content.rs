@@ -35,7 +35,7 @@ pub(super) struct PushContent {
     pub(super) alert: Option<PushAlert>,
     /// The message of `alert`, if `push_content` is on.
     pub(super) message: Option<MessagePreview>,
-    /// The user's unread messages in all conversations that they have not muted.
+    /// The user's unread messages in all conversations, as far as their notification levels count them.
     pub(super) badge: Option<u64>,
 }
 

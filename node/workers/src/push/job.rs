@@ -277,7 +277,8 @@ impl PushJob {
             && cluster.level() >= FeatureLevel::SECOND;
         let PushNotification { conversation, seq, .. } = delivery.notification;
         let unchecked = Some(PushAlert { conversation, seq, edits: 0 });
-        let query = CheckNotification { recipient: recipient.clone(), conversation, seq };
+        let with_level = recipient.in_conversations(shards, vec![conversation]).await?;
+        let query = CheckNotification { recipient: with_level, conversation, seq };
         let state = match shards.query(query).await {
             // Notifications are sent in order, so waiting would delay those of other shards.
             Err(problem) if problem.code == ProblemCode::Unavailable => {

@@ -2,6 +2,7 @@
 //! conversations. It reads only applied state and does the cheap checks first.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 use chat::limits::NOTIFICATIONS_OUTSTANDING_MAX;
 use chat::{
@@ -13,7 +14,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use shard::read::conversation_lists::{ListEntry, notifiable_entries};
 use shard::read::history::batch::KeyRead;
-use shard::read::history::{self, MessageRange};
+use shard::read::history::{self, MentionSearch, MessageRange};
 use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 use shard::state::ShardReader;
 use store::StoreError;
@@ -32,6 +33,9 @@ pub(super) struct Recipient {
     ignored_senders: BTreeSet<UserHash>,
     /// The cluster setting `push_content`.
     pub(super) with_content: bool,
+    /// Of the conversations that a query asks about, those in which only mentions notify the user.
+    #[serde(default)]
+    mentions_only: BTreeSet<ConversationId>,
 }
 
 impl Recipient {
@@ -42,7 +46,47 @@ impl Recipient {
     ) -> Result<Self, Problem> {
         let blocked = shards.blocked_users(user).await?;
         let ignored_senders = blocked.iter().chain([user]).map(UserHash::new).collect();
-        Ok(Self { user: user.clone(), ignored_senders, with_content })
+        Ok(Self {
+            user: user.clone(),
+            ignored_senders,
+            with_content,
+            mentions_only: BTreeSet::new(),
+        })
+    }
+
+    /// Returns the recipient for a query about `conversations`, with their notification levels.
+    pub(super) async fn in_conversations(
+        &self,
+        shards: &Shards,
+        conversations: Vec<ConversationId>,
+    ) -> Result<Self, Problem> {
+        let mut recipient = self.clone();
+        for id in conversations {
+            if shards.list_entry(&self.user, id).await?.is_some_and(|entry| entry.mentions_only) {
+                recipient.mentions_only.insert(id);
+            }
+        }
+        Ok(recipient)
+    }
+
+    /// Returns the newest message in `seqs` that notifies the user.
+    fn newest_notifying(
+        &self,
+        replica: &ShardReader,
+        id: ConversationId,
+        seqs: RangeInclusive<Seq>,
+    ) -> Result<Option<Seq>, StoreError> {
+        if self.mentions_only.contains(&id) {
+            history::newest_mention(
+                replica,
+                id,
+                seqs,
+                &self.ignored_senders,
+                UserHash::new(&self.user),
+            )
+        } else {
+            history::newest_notifying(replica, id, seqs, &self.ignored_senders)
+        }
     }
 
     /// Returns the alert for the newest unread message up to `up_to` that notifies the user. The
@@ -56,7 +100,7 @@ impl Recipient {
     ) -> Result<Option<(PushAlert, MessagePatch)>, StoreError> {
         let Some(news_after) = view.news_after(&self.user) else { return Ok(None) };
         let seqs = news_after.max(view.user_progress(&self.user).read).next()..=up_to;
-        let Some(seq) = history::newest_notifying(replica, id, seqs, &self.ignored_senders)? else {
+        let Some(seq) = self.newest_notifying(replica, id, seqs)? else {
             return Ok(None);
         };
         let patch = match self.with_content && view.head.has_patches() {
@@ -137,6 +181,8 @@ pub(super) struct PendingScan<'a> {
     /// The unmuted conversations that have not been read yet, by shard. No list is empty.
     remaining: VecDeque<Vec<ConversationId>>,
     list_marks: BTreeMap<ConversationId, Seq>,
+    /// The conversations in which only mentions notify the user.
+    mentions_only: BTreeSet<ConversationId>,
     batches: Vec<(&'a PushRegistration, PendingBatch)>,
     recency: Recency,
     /// Rows read since the last yield to other tasks.
@@ -186,6 +232,7 @@ impl<'a> PendingScan<'a> {
             is_of_channel: channel.is_some(),
             remaining,
             list_marks,
+            mentions_only: entries.iter().filter(|it| it.mentions_only).map(|it| it.id).collect(),
             batches,
             recency: Recency::Monotonic,
             rows: 0,
@@ -273,9 +320,12 @@ impl<'a> PendingScan<'a> {
                     .collect::<Vec<_>>(),
             )
         };
-        let conversations = ids.iter().take(QUERY_ROWS_MAX).map(with_marks).collect();
+        let ids = ids.iter().take(QUERY_ROWS_MAX);
+        let mentions_only =
+            ids.clone().filter(|id| self.mentions_only.contains(id)).copied().collect();
+        let conversations = ids.map(with_marks).collect();
         FindPending {
-            recipient: self.recipient.clone(),
+            recipient: Recipient { mentions_only, ..self.recipient.clone() },
             devices: self.devices.clone(),
             conversations,
             limit,
@@ -402,12 +452,12 @@ impl FindPending {
         covered_seq: Seq,
         rows: &mut usize,
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
-        let Recipient { user, ignored_senders, .. } = &self.recipient;
+        let user = &self.recipient.user;
         let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
         let Some(news_after) = view.news_after(user) else { return Ok(None) };
         let after = covered_seq.max(view.user_progress(user).foreground).max(news_after);
         let last = view.head.last_seq;
-        let newest = history::newest_notifying(replica, id, after.next()..=last, ignored_senders)?;
+        let newest = self.recipient.newest_notifying(replica, id, after.next()..=last)?;
         let passed = last.0.saturating_sub(newest.unwrap_or(after).0);
         *rows += 1 + (passed / chat::UNREAD_BLOCK_SEQS) as usize;
         let Some(seq) = newest else { return Ok(None) };
@@ -452,7 +502,9 @@ impl Query for CheckNotification {
         let id = self.conversation;
         let mut state = NotificationState::default();
         let Some(view) = shard.view(id, &[user])? else { return Ok(state) };
-        state.unread = history::unread_messages(shard, id, &view, user)?.unread.count;
+        let found = history::unread_messages(shard, id, &view, user, MentionSearch::Counted)?;
+        let only_mentions_count = self.recipient.mentions_only.contains(&id);
+        state.unread = if only_mentions_count { found.mentions } else { found.unread.count };
         let Some((alert, patch)) = self.recipient.find_alert(shard, id, &view, self.seq)? else {
             return Ok(state);
         };

@@ -180,7 +180,12 @@ mod tests {
     use super::*;
 
     fn response(status: u16, body: &'static str) -> Response {
-        Response { status, retry_after: None, body: Bytes::from_static(body.as_bytes()) }
+        Response {
+            status,
+            retry_after: None,
+            body: Bytes::from_static(body.as_bytes()),
+            ..Response::default()
+        }
     }
 
     #[test]

@@ -39,6 +39,7 @@ impl Invalidations {
     ) {
         let users = match event {
             ShardEvent::Cursors { user, read_on: Some(_), .. }
+            | ShardEvent::User { user, event: chat::UserEvent::PrivateChange(..) }
             | ShardEvent::ChannelRead { user, .. } => std::slice::from_ref(user),
             ShardEvent::Members { removed, .. } => removed,
             _ => &[],

@@ -100,6 +100,9 @@ pub struct ClusterSettings {
     /// Who may set a user's display name and avatar: `anyone` or `backend`.
     #[serde(default)]
     pub set_profile: Policy,
+    /// Whether nodes fetch linked pages, to make previews for senders.
+    #[serde(default)]
+    pub link_previews: bool,
     /// Whether users may find each other by a prefix of an id or a name.
     pub user_search: bool,
     /// Whether a push notification carries the sender's name, a preview and the badge count.
@@ -177,6 +180,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub set_profile: Option<Policy>,
+    /// Whether nodes fetch linked pages, to make previews for senders.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub link_previews: Option<bool>,
     /// Whether users may find each other by a prefix of an id or a name.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

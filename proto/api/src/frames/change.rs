@@ -1,4 +1,4 @@
-//! Parses one item of an inbound `changes` list: an edit, a deletion or a reaction.
+//! Parses one item of an inbound `changes` list: an edit, a deletion, a reaction or a pin.
 
 use chat::{CanonicalId, ConversationId, MessageId, MessageOp, Seq};
 use serde_json::{Map, Value};
@@ -52,7 +52,9 @@ fn parse_change(fields: &mut Map<String, Value>) -> Result<ChangeItem, JsonError
         "edit" => parse_edit(text, fields)?,
         "delete" => MessageOp::Delete,
         "react" => MessageOp::React(item::required(reaction, "reaction")?),
-        _ => return Err(JsonError::new("kind", "must be edit, delete or react")),
+        "pin" => MessageOp::Pin(true),
+        "unpin" => MessageOp::Pin(false),
+        _ => return Err(JsonError::new("kind", "must be edit, delete, react, pin or unpin")),
     };
     Ok(ChangeItem { change_id, message, op })
 }

@@ -239,6 +239,8 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<MessageItem, JsonErr
             reply_to,
             thread,
             mentions,
+            mention_all: take_bool(fields, "mentionAll")?.unwrap_or(false),
+            link_preview: take_link_preview(fields)?,
             custom,
             system: take_bool(fields, "system")?.unwrap_or(false),
             encrypted: None,
@@ -276,6 +278,26 @@ fn take_reference(
 fn take_custom(fields: &mut Map<String, Value>) -> Result<Option<chat::CustomData>, JsonError> {
     let custom = take_string(fields, "custom")?.map(|text| chat::CustomData::parse(&text));
     custom.transpose().map_err(|error| JsonError::new("custom", error.to_string()))
+}
+
+fn take_link_preview(
+    fields: &mut Map<String, Value>,
+) -> Result<Option<Box<chat::LinkPreview>>, JsonError> {
+    let Some(value) = fields.remove("linkPreview") else { return Ok(None) };
+    let invalid = || {
+        let reason = "must be an object with the string url, and optionally the strings title, description and image";
+        JsonError::new("linkPreview", reason)
+    };
+    let mut fields = self::fields(value).ok_or_else(invalid)?;
+    let mut take = |name| take_string(&mut fields, name).map_err(|_| invalid());
+    let preview = crate::link_previews::LinkPreview {
+        url: take("url")?.ok_or_else(invalid)?,
+        title: take("title")?,
+        description: take("description")?,
+        image: take("image")?,
+    };
+    let not_data = || JsonError::new("linkPreview", "its image must be a data: URL in base64");
+    Ok(Some(Box::new(preview.into_stored().ok_or_else(not_data)?)))
 }
 
 fn take_mentions(fields: &mut Map<String, Value>) -> Result<BTreeSet<UserId>, JsonError> {

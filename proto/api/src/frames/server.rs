@@ -328,6 +328,8 @@ impl ChangeResult {
                 MessageOp::Edit(_) => ChangeRequestKind::Edit,
                 MessageOp::Delete => ChangeRequestKind::Delete,
                 MessageOp::React(_) => ChangeRequestKind::React,
+                MessageOp::Pin(true) => ChangeRequestKind::Pin,
+                MessageOp::Pin(false) => ChangeRequestKind::Unpin,
             }),
             change: result.ok().map(|(number, _)| number.0),
             timestamp: result.ok().map(|(_, at)| at.into()),
@@ -349,6 +351,8 @@ pub(super) enum ChangeRequestKind {
     Edit,
     Delete,
     React,
+    Pin,
+    Unpin,
 }
 
 /// A user started or stopped typing. The indicator expires after 6 s unless it is renewed.
@@ -528,9 +532,19 @@ pub struct ListChangedFrame {
 impl ListChangedFrame {
     /// Returns the frame for the new `flags`, or for unknown ones.
     pub fn new(connection_id: &str, flags: Option<chat::EntryFlags>) -> Self {
-        let flags = flags.map(|chat::EntryFlags { conversation, pinned, archived, muted }| {
-            ConversationFlags { conversation_id: conversation.into(), pinned, archived, muted }
-        });
+        let flags = flags.map(
+            |chat::EntryFlags { conversation, pinned, archived, muted, mentions_only }| {
+                let notifications =
+                    chat::NotificationLevel::from_flags(muted, mentions_only).into();
+                ConversationFlags {
+                    conversation_id: conversation.into(),
+                    pinned,
+                    archived,
+                    muted,
+                    notifications,
+                }
+            },
+        );
         let list_changed = flags.into_iter().collect();
         Self { connection_id: connection_id.to_owned(), payload: Vec::new(), list_changed }
     }
@@ -544,6 +558,48 @@ struct ConversationFlags {
     pinned: bool,
     archived: bool,
     muted: bool,
+    notifications: crate::conversations::NotificationLevel,
+}
+
+/// On any device, the user has deleted a conversation's history for themselves, or their mark that it is unread
+/// has changed.
+#[derive(Serialize, ToSchema)]
+pub struct EntryChangedFrame {
+    #[schema(max_length = 64)]
+    connection_id: String,
+    /// Always empty.
+    #[schema(max_items = 0)]
+    payload: Vec<Value>,
+    #[serde(rename = "entryChanged")]
+    entry_changed: ChangedEntry,
+}
+
+impl EntryChangedFrame {
+    /// Returns the frame for a `change` in `conversation`.
+    pub fn new(
+        connection_id: &str,
+        conversation: chat::ConversationId,
+        change: chat::PrivateChange,
+    ) -> Self {
+        let entry_changed = ChangedEntry {
+            conversation_id: conversation.into(),
+            marked_unread: change.marked_unread,
+            cleared_up_to: change.cleared.map(|seq| seq.0),
+        };
+        Self { connection_id: connection_id.to_owned(), payload: Vec::new(), entry_changed }
+    }
+}
+
+/// The new values of a conversation's private fields.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct ChangedEntry {
+    conversation_id: ConversationId,
+    marked_unread: bool,
+    /// The client discards the messages up to this sequence. Absent if the user has never deleted the history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    cleared_up_to: Option<u64>,
 }
 
 /// The head of a channel.

@@ -152,8 +152,9 @@ fn change_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     use frame::ServerFrame;
     let conversation = Bytes::copy_from_slice(direct().as_bytes());
     // The golden line for this frame predates `retention_set`.
-    let old =
-        changes().into_iter().filter(|(name, _)| !["retention_set", "updated"].contains(name));
+    let old = changes()
+        .into_iter()
+        .filter(|(name, _)| !["retention_set", "updated", "pinned"].contains(name));
     let all = old.map(|(_, kind)| frames::Change::from(&change(kind)));
     let changed = frames::Message::from_message(
         &message(),
@@ -294,6 +295,15 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
                 pinned: true,
                 archived: false,
                 muted: true,
+                mentions_only: false,
+            }),
+        ),
+        (
+            "entry_changed",
+            ServerFrame::EntryChanged(frames::EntryChanged {
+                conversation: Bytes::copy_from_slice(direct().as_bytes()),
+                marked_unread: true,
+                cleared_up_to: Some(300),
             }),
         ),
         ("nodes", ServerFrame::Nodes(frames::Nodes { addresses: vec!["127.0.0.1:7410".into()] })),

@@ -341,6 +341,14 @@ pub(super) fn samples() -> Vec<Sample> {
             }),
         ),
         (
+            "clear_history",
+            conversation(chat::Command::ClearHistory { user: user("alice"), up_to: Seq(300) }),
+        ),
+        (
+            "mark_unread",
+            conversation(chat::Command::MarkUnread { user: user("alice"), marked: true }),
+        ),
+        (
             "set_retention",
             conversation(chat::Command::SetRetention {
                 by: user("alice"),

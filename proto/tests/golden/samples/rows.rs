@@ -37,6 +37,7 @@ pub(super) fn samples() -> Vec<Sample> {
         managed: None,
         tags: Default::default(),
         avatar: None,
+        pins: Default::default(),
     };
     let direct_head = head(ConversationKind::Direct { low: user("alice"), high: user("bob") });
     let name = "The team".to_owned();
@@ -47,7 +48,14 @@ pub(super) fn samples() -> Vec<Sample> {
     });
     let webhooks = chat::Webhooks::from([(9, super::event_webhook())]);
     let joined_change = ChangeNumber(0);
-    let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change, passive: false };
+    let member = Member {
+        role: Role::Owner,
+        joined_at: Seq(3),
+        joined_change,
+        passive: false,
+        cleared: None,
+        marked_unread: false,
+    };
     let in_channel = channel_samples(&group_head, member);
     let sender_state = SenderState {
         user: user("alice"),
@@ -465,6 +473,7 @@ fn encryption_samples() -> Vec<Sample> {
         managed: None,
         tags: Default::default(),
         avatar: None,
+        pins: Default::default(),
     };
     let info = Bytes::from_static(&[3; 4]);
     let group = row::GroupInfo { epoch: Epoch(4), seq: Seq(300), info };
@@ -501,6 +510,7 @@ fn change_samples() -> Vec<Sample> {
         managed: None,
         tags: Default::default(),
         avatar: None,
+        pins: Default::default(),
     };
     let with_retention =
         ConversationHead { retention: Some(Retention(86_400)), expired: Seq(200), ..head.clone() };
@@ -510,6 +520,8 @@ fn change_samples() -> Vec<Sample> {
         joined_at: Seq(3),
         joined_change: ChangeNumber(9),
         passive: false,
+        cleared: None,
+        marked_unread: false,
     };
     let cursor = Cursor {
         user: user("bob"),

@@ -237,5 +237,6 @@ async fn post(request: outgoing::Request) -> Result<outgoing::Response, outgoing
         status: response.status,
         retry_after: retry_after.map(Duration::from_secs),
         body: response.body.into(),
+        ..outgoing::Response::default()
     })
 }

@@ -430,6 +430,11 @@ fn conversation_cases() -> Vec<RestCase> {
             ("GET", "/v1/conversations/{conversation}"),
             ("GET", "/v1/conversations/{conversation}/messages"),
             ("PUT", "/v1/conversations/{conversation}/read"),
+            ("GET", "/v1/conversations/{conversation}/pins"),
+            ("PUT", "/v1/conversations/{conversation}/notifications"),
+            ("PUT", "/v1/conversations/{conversation}/unread"),
+            ("DELETE", "/v1/conversations/{conversation}/unread"),
+            ("DELETE", "/v1/conversations/{conversation}/history"),
             ("PUT", "/v1/conversations/{conversation}/mute"),
             ("DELETE", "/v1/conversations/{conversation}/mute"),
             ("PUT", "/v1/conversations/{conversation}/pin"),
@@ -439,8 +444,19 @@ fn conversation_cases() -> Vec<RestCase> {
         ] {
             cases.push(case(method, route, label, rule, move |fixtures, _| {
                 let (id, _) = fixtures.message_ids[index].rsplit_once('-').expect("a canonical id");
-                let body = route.ends_with("/read").then(|| json!({ "sequence": 1 }));
-                RestRequest { path: route.replace("{conversation}", id), body }
+                let path = route.replace("{conversation}", id);
+                match route.rsplit('/').next() {
+                    Some("read") => with_body(path, json!({ "sequence": 1 })),
+                    Some("notifications") => with_body(path, json!({ "level": "all" })),
+                    // Other cases need the messages.
+                    Some("history") => without_body(format!("{path}?upTo=0")),
+                    _ => without_body(path),
+                }
+            }));
+        }
+        for method in ["PUT", "DELETE"] {
+            cases.push(case(method, "/v1/messages/{id}/pin", label, rule, move |fixtures, _| {
+                without_body(format!("/v1/messages/{}/pin", fixtures.message_ids[index]))
             }));
         }
         let rule = [AccessRule::GroupMembers, AccessRule::DirectParties("no_such_message")][index];
@@ -843,6 +859,13 @@ fn profile_cases() -> Vec<RestCase> {
         case("GET", "/v1/policies", "the cluster's", Authenticated, |_, _| {
             without_body("/v1/policies")
         }),
+        case(
+            "POST",
+            "/v1/link-previews",
+            "while they are off",
+            AccessRule::RefusedAfterAuth("not_allowed"),
+            |_, _| with_body("/v1/link-previews", json!({ "url": "https://example.com" })),
+        ),
         case(
             "PUT",
             GROUP_AVATAR,

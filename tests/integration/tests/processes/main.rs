@@ -14,6 +14,7 @@ mod disks;
 mod e2ee_client;
 mod full_restart;
 mod issuers;
+mod link_previews;
 mod metrics;
 mod mobile_push;
 mod node_identity;

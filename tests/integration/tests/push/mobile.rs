@@ -134,6 +134,43 @@ fn conversation(group: &str) -> ConversationId {
 }
 
 #[cluster_test]
+async fn level_mentions_notifies_and_counts_only_mentions() {
+    let mut phone = Phone::start(5).await;
+    for group in ["group", "channel"] {
+        phone.create(group, group).await;
+        let path = format!("/v1/conversations/{}", conversation(group));
+        phone.bob.ok(&format!("PUT {path}/notifications"), json!({ "level": "mentions" })).await;
+        phone.ann.send_to_group(group, "plain", json!({})).await;
+        phone.ann.send_to_group(group, "@cat", json!({ "mentions": ["cat"] })).await;
+        phone.expect_nothing().await;
+        let mut last = String::new();
+        for (badge, text, fields) in [
+            (1, "by name", json!({ "mentions": ["bob"] })),
+            (2, "everyone", json!({ "mentionAll": true })),
+        ] {
+            last = phone.ann.send_to_group(group, text, fields).await;
+            phone.ann.send_to_group(group, &format!("after {text}"), json!({})).await;
+            let message = phone.google.next_request().await.json()["message"].take();
+            assert_eq!(message["data"]["preview"], text, "{message}");
+            assert_eq!(message["apns"]["payload"]["aps"]["badge"], badge);
+            phone.expect_nothing().await;
+        }
+        phone.ann.ok(&format!("DELETE /v1/messages/{last}"), json!({})).await;
+        assert_eq!(phone.expect("replace", 1).await, "by name");
+        phone.bob.ok(&format!("DELETE {path}/history"), json!({})).await;
+        phone.expect("withdraw", 0).await;
+        // What was not notified at the lower level stays so.
+        phone.ann.send_to_group(group, "missed", json!({})).await;
+        phone.bob.ok(&format!("PUT {path}/notifications"), json!({ "level": "all" })).await;
+        phone.bob.ok(&format!("PUT {path}/notifications"), json!({ "level": "none" })).await;
+        advance(Duration::from_secs(6)).await;
+        while let Some(request) = phone.google.try_next_request() {
+            assert_eq!(request.json()["message"]["data"]["correction"], "badge");
+        }
+    }
+}
+
+#[cluster_test]
 async fn notification_that_is_no_longer_true_is_corrected() {
     let mut phone = Phone::start(1).await;
     for group in ["group", "channel"] {

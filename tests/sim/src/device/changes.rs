@@ -73,6 +73,7 @@ fn resulting_change(seq: u64, op: &change_message::Op) -> ChangeKind {
             ChangeKind::Edited { seq, text: Some(text.clone()), metadata: Default::default() }
         }
         change_message::Op::Delete(_) => ChangeKind::Deleted { seq },
+        change_message::Op::Pin(pinned) => ChangeKind::Pinned { seq, pinned: *pinned },
         change_message::Op::React(reaction) => {
             ChangeKind::Reacted { seq, reaction: reaction.clone() }
         }

@@ -58,6 +58,7 @@ impl Device {
             | ServerFrame::Heads(_)
             | ServerFrame::Left(_)
             | ServerFrame::ListChanged(_)
+            | ServerFrame::EntryChanged(_)
             | ServerFrame::NewGroup(_)
             | ServerFrame::Presence(_)
             | ServerFrame::Resume(_)

@@ -24,7 +24,7 @@ use crate::user::groups::{parse_channel, parse_custom};
 
 /// The fields of a live message that an import cannot keep. It refuses them, so that none is dropped
 /// unnoticed.
-const REFUSED_FIELDS: [&str; 19] = [
+const REFUSED_FIELDS: [&str; 21] = [
     "attachments",
     "canonicalId",
     "conversationId",
@@ -34,6 +34,8 @@ const REFUSED_FIELDS: [&str; 19] = [
     "deliveredTo",
     "edited",
     "editedAt",
+    "linkPreview",
+    "mentionAll",
     "orderNumber",
     "read",
     "readBy",

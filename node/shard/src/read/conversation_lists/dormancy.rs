@@ -154,7 +154,8 @@ impl KeyRead for ReadSummaryUpdate {
             return Ok(None);
         };
         let view = conversation.view([user]);
-        let messages = history::unread_messages(replica, id, &view, user)?;
+        let messages =
+            history::unread_messages(replica, id, &view, user, history::MentionSearch::Deep)?;
         let is_seen = messages.newest <= view.user_progress(user).foreground;
         let summary = EntrySummary {
             round: 0,
@@ -164,15 +165,16 @@ impl KeyRead for ReadSummaryUpdate {
             delivered: history::delivered_up_to(replica, id, &view, user)?,
             unseen: if is_seen { Seq(0) } else { messages.newest },
             unread: messages.unread,
+            mentions: messages.mentions,
             encrypted: head.encryption.is_some(),
             has_just_joined: view.has_just_joined(user),
-            is_unlisted: head.is_unlisted(),
+            is_unlisted: head.is_unlisted() || history::is_hidden(replica, id, &view, user)?,
         };
         let last_change = match head.last_change.0.checked_sub(1) {
             Some(before_last) => replica.changes(id, ChangeNumber(before_last), 1)?.pop(),
             None => None,
         };
-        let last_hidden = Seq(history::visible_from(head, member).0 - 1);
+        let last_hidden = Seq(head.deliverable_from(member).0 - 1);
         let cursors = conversation.cursors.iter().filter(|(_, cursor)| cursor.user == *user);
         Ok(Some(SummaryUpdate {
             entry_version: None,

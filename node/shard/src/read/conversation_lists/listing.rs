@@ -42,7 +42,8 @@ pub struct PageRequest {
 /// A page of a user's conversations, or of their changes.
 #[derive(Default)]
 pub struct ListPage {
-    /// Each conversation, with the user's own flags.
+    /// Each conversation, with the user's own flags. [Hidden](ConversationSummary::is_hidden) ones are among
+    /// changes, and on the pages of encrypted conversations.
     pub entries: Vec<(ConversationSummary, ListEntry)>,
     /// The conversations that may belong on this page, but whose shards are unavailable.
     pub unavailable: Vec<ListEntry>,
@@ -59,7 +60,7 @@ pub struct ListPage {
     pub token: ListToken,
 }
 
-/// Counts the unread messages of `user` in the conversations that they have not muted. An unavailable
+/// Counts the unread messages of `user`, as far as each conversation's notification level does. An unavailable
 /// shard counts as a capped conversation.
 ///
 /// # Errors
@@ -84,13 +85,16 @@ pub async fn unread_total(
     let unmuted: Vec<ListEntry> = window.live.iter().filter(|it| !it.muted).cloned().collect();
     let mut total = if window.is_whole_list { UnreadTotal::default() } else { window.head.unread };
     for entry in &unmuted {
-        total.remove(entry.unread);
+        total.remove(entry.notifications().counted(entry.unread, entry.mentions));
     }
     total.capped += u64::from(is_torn(&window) || !window.unavailable.is_empty());
-    let read = ReadState { user: user.clone() };
-    for state in look_up(shards, &window, window.remaining(recency), &read, &unmuted).await? {
+    let read = ReadState::new(user, &unmuted);
+    let states = look_up(shards, &window, window.remaining(recency), &read, &unmuted).await?;
+    for (entry, state) in unmuted.iter().zip(states) {
         match state {
-            Lookup::Member(state) => total.add(state.messages.unread),
+            Lookup::Member(ConversationState { messages, .. }) => {
+                total.add(entry.notifications().counted(messages.unread, messages.mentions));
+            }
             Lookup::Left => {}
             Lookup::Unavailable => total.capped += 1,
         }
@@ -173,7 +177,7 @@ impl ConversationLists {
             match state {
                 Lookup::Member(state) => {
                     page.token.add_stamp(state.stamp(entry));
-                    entries.extend(state.into_entry(entry));
+                    entries.extend(state.into_entry(entry, filter));
                 }
                 Lookup::Unavailable if filter.admits_flags(entry) => {
                     page.unavailable.push(entry.clone())
@@ -205,6 +209,7 @@ impl ConversationLists {
                     break;
                 }
                 Lookup::Member(summary) if summary.view.head.is_unlisted() => {}
+                Lookup::Member(summary) if summary.is_hidden && !filter.admits_hidden() => {}
                 Lookup::Member(summary) => page.entries.push((summary, entry)),
                 Lookup::Left => {}
                 Lookup::Unavailable => page.unavailable.push(entry),
@@ -231,8 +236,8 @@ impl ConversationLists {
             let mut matches = find_by_name(&self.shards, user, entries, name).await?;
             found.append(&mut matches.found);
             // Thousands may be unreadable. One page of them tells the client that matches may be missing.
-            let room = request.limit.saturating_sub(page.unavailable.len());
-            page.unavailable.extend(matches.unavailable.into_iter().take(room));
+            let space = request.limit.saturating_sub(page.unavailable.len());
+            page.unavailable.extend(matches.unavailable.into_iter().take(space));
             let is_full = found.iter().filter(|it| window.covers(it)).count() > request.limit;
             if is_full || window.page_end.is_none() || searched >= SEARCHED_MAX {
                 break;
@@ -365,7 +370,7 @@ impl ConversationLists {
     }
 
     /// Returns the summary of one conversation of `user` in a monotonic read, or `None` if they are not
-    /// a member.
+    /// a member. `entry` is its list entry, if it has one yet.
     ///
     /// # Errors
     /// `unavailable` if the conversation's shard cannot be read.
@@ -373,8 +378,9 @@ impl ConversationLists {
         &self,
         user: &UserId,
         id: ConversationId,
+        entry: Option<&ListEntry>,
     ) -> Result<Option<ConversationSummary>, Problem> {
-        let read = ReadSummary { user: user.clone() };
+        let read = ReadSummary::new(user, entry.map_or(&[], std::slice::from_ref));
         Ok(read_keys(&self.shards, Recency::Monotonic, &read, &[id]).await?.pop().flatten())
     }
 
@@ -384,7 +390,7 @@ impl ConversationLists {
         window: &ListWindow,
         recency: Recency,
     ) -> Result<Vec<Lookup<ConversationState>>, Problem> {
-        let read = ReadState { user: user.clone() };
+        let read = ReadState::new(user, &window.live);
         let remaining = window.remaining(recency);
         let mut states = look_up(&self.shards, window, remaining, &read, &window.live).await?;
         // The user may have joined after the request's read barrier on the conversation's shard.
@@ -406,7 +412,7 @@ impl ConversationLists {
         window: &ListWindow,
         entries: &[ListEntry],
     ) -> Result<Vec<Lookup<ConversationSummary>>, Problem> {
-        let read = ReadSummary { user: user.clone() };
+        let read = ReadSummary::new(user, entries);
         look_up(&self.shards, window, window.remaining(Recency::Monotonic), &read, entries).await
     }
 }

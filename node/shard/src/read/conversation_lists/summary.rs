@@ -13,10 +13,12 @@ use sha2::{Digest as _, Sha256};
 use store::StoreError;
 
 use super::token::Stamp;
-use super::window::ListEntry;
+use super::window::{ListEntry, ListFilter};
 use crate::read::history::batch::KeyRead;
 use crate::read::history::scan::message_bytes;
-use crate::read::history::{self, DeliveryStatuses, Direction, MessageRange, UnreadMessages};
+use crate::read::history::{
+    self, DeliveryStatuses, Direction, MentionSearch, MessageRange, UnreadMessages,
+};
 use crate::state::ShardReader;
 
 /// The entry of a group with up to this many members names the others.
@@ -25,7 +27,25 @@ const NAMED_MEMBERS_MAX: usize = 4;
 /// Reads the [`ConversationState`] of a live entry. Returns `None` if the user is not a member.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadState {
-    pub(super) user: UserId,
+    user: UserId,
+    /// The conversations in which only mentions notify the user.
+    #[serde(default)]
+    mentions_only: BTreeSet<ConversationId>,
+}
+
+impl ReadState {
+    /// Returns the read for some of the `entries` of `user`.
+    pub(super) fn new(user: &UserId, entries: &[ListEntry]) -> Self {
+        Self { user: user.clone(), mentions_only: mentions_only(entries) }
+    }
+}
+
+fn mentions_only(entries: &[ListEntry]) -> BTreeSet<ConversationId> {
+    entries.iter().filter(|entry| entry.mentions_only).map(|entry| entry.id).collect()
+}
+
+fn mention_search(mentions_only: &BTreeSet<ConversationId>, id: ConversationId) -> MentionSearch {
+    if mentions_only.contains(&id) { MentionSearch::Deep } else { MentionSearch::Counted }
 }
 
 /// What sorting, filtering and counting need of a conversation.
@@ -45,9 +65,9 @@ pub(super) struct ConversationState {
 }
 
 impl ConversationState {
-    /// Returns `entry` as a summary of this state would make it, or `None` if lists leave it out.
-    pub(super) fn into_entry(self, entry: &ListEntry) -> Option<ListEntry> {
-        (!self.is_unlisted).then(|| ListEntry {
+    /// Returns `entry` as a summary of this state would make it, or `None` if a page with `filter` leaves it out.
+    pub(super) fn into_entry(self, entry: &ListEntry, filter: &ListFilter) -> Option<ListEntry> {
+        (!self.is_unlisted || filter.admits_hidden()).then(|| ListEntry {
             at: chat::last_activity(self.last_at, self.has_just_joined, entry.added_at),
             unread: self.messages.unread,
             encrypted: self.encrypted,
@@ -57,7 +77,8 @@ impl ConversationState {
     }
 
     pub(super) fn stamp(&self, entry: &ListEntry) -> Stamp {
-        let flags = [entry.muted, entry.pinned, entry.archived].map(u8::from);
+        let muted = u8::from(entry.muted) | u8::from(entry.mentions_only) << 1;
+        let flags = [muted, entry.pinned.into(), entry.archived.into()];
         let hash = Sha256::new().chain_update(entry.id.as_bytes()).chain_update(flags);
         let hash = hash.chain_update(entry.version.0.to_be_bytes());
         let hash = hash.chain_update(self.digest.to_be_bytes()).finalize();
@@ -94,15 +115,27 @@ impl KeyRead for ReadState {
         {
             hash.update(number.to_be_bytes());
         }
+        // Without either, the hash is that of version 0.2, whose nodes may answer the next request.
+        let (member, _) = view.members[&self.user];
+        if member.cleared.is_some() || member.marked_unread {
+            hash.update(member.cleared.map_or(0, |seq| seq.0 + 1).to_be_bytes());
+            hash.update([u8::from(member.marked_unread)]);
+        }
         hash.update(read_custom(replica, *id, &view)?.as_ref().map_or("", CustomData::as_str));
         let hash = hash.finalize();
         Ok(Some(ConversationState {
             last_at: head.last_at,
-            messages: history::unread_messages(replica, *id, &view, &self.user)?,
+            messages: history::unread_messages(
+                replica,
+                *id,
+                &view,
+                &self.user,
+                mention_search(&self.mentions_only, *id),
+            )?,
             encrypted: head.encryption.is_some(),
             tags: head.tags.clone(),
             has_just_joined: view.has_just_joined(&self.user),
-            is_unlisted: head.is_unlisted(),
+            is_unlisted: head.is_unlisted() || history::is_hidden(replica, *id, &view, &self.user)?,
             digest: u64::from_be_bytes(std::array::from_fn(|index| hash[index])),
         }))
     }
@@ -134,9 +167,20 @@ pub(super) fn other_members(
     Ok(Some(others.take(NAMED_MEMBERS_MAX - 1).collect()))
 }
 
+/// Reads a [`ConversationSummary`]. Returns `None` if the user is not a member.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadSummary {
-    pub(super) user: UserId,
+    user: UserId,
+    /// The conversations in which only mentions notify the user.
+    #[serde(default)]
+    mentions_only: BTreeSet<ConversationId>,
+}
+
+impl ReadSummary {
+    /// Returns the read for some of the `entries` of `user`.
+    pub(super) fn new(user: &UserId, entries: &[ListEntry]) -> Self {
+        Self { user: user.clone(), mentions_only: mentions_only(entries) }
+    }
 }
 
 impl KeyRead for ReadSummary {
@@ -156,7 +200,12 @@ impl KeyRead for ReadSummary {
         replica: &ShardReader,
         id: &ConversationId,
     ) -> Result<Option<ConversationSummary>, StoreError> {
-        ConversationSummary::read(replica, *id, &self.user)
+        ConversationSummary::read(
+            replica,
+            *id,
+            &self.user,
+            mention_search(&self.mentions_only, *id),
+        )
     }
 }
 
@@ -176,6 +225,9 @@ pub struct ConversationSummary {
     pub messages: UnreadMessages,
     /// Its newest message that the user may see.
     pub last_message: Option<LastMessage>,
+    /// See [`history::is_hidden`].
+    #[serde(default)]
+    pub is_hidden: bool,
 }
 
 /// The newest message that the user may see. A handshake has no key material, because a page of
@@ -206,6 +258,7 @@ impl ConversationSummary {
         replica: &ShardReader,
         id: ConversationId,
         user: &UserId,
+        search: MentionSearch,
     ) -> Result<Option<Self>, StoreError> {
         let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
         let Some(visible_from) = view.visible_from(user) else { return Ok(None) };
@@ -213,11 +266,12 @@ impl ConversationSummary {
         let before = Some(view.head.last_seq.next());
         let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
         let last = replica.messages(id, span)?.pop();
-        let messages = history::unread_messages(replica, id, &view, user)?;
+        let messages = history::unread_messages(replica, id, &view, user, search)?;
+        let is_hidden = history::is_hidden(replica, id, &view, user)?;
         let custom = read_custom(replica, id, &view)?;
         let last_message = last.map(|last| LastMessage::read(replica, &view, last)).transpose()?;
         let other_members = other_members(replica, id, &view, user)?;
-        Ok(Some(Self { id, view, custom, other_members, messages, last_message }))
+        Ok(Some(Self { id, view, custom, other_members, messages, last_message, is_hidden }))
     }
 }
 

@@ -40,7 +40,7 @@ pub struct ListFilter {
     pub pinned: Option<bool>,
     /// Whether the user has archived it.
     pub archived: Option<bool>,
-    /// Whether it has unread messages.
+    /// Whether it has unread messages, or is marked as unread.
     pub unread: Option<bool>,
     /// Whether it is end-to-end encrypted.
     pub encrypted: Option<bool>,
@@ -57,9 +57,15 @@ impl ListFilter {
 
     pub(super) fn admits(&self, entry: &ListEntry) -> bool {
         self.admits_flags(entry)
-            && self.unread != Some(entry.unread.count == 0)
+            && self.unread != Some(!entry.unread.is_shown())
             && self.encrypted != Some(!entry.encrypted)
             && self.tag.as_ref().is_none_or(|tag| entry.tags.contains(tag))
+    }
+
+    /// Returns whether a page also has the conversations that the user has deleted for themselves. A new device
+    /// lists the encrypted ones in order to join them, and must join those too.
+    pub(super) fn admits_hidden(&self) -> bool {
+        *self == Self { encrypted: Some(true), ..Self::default() }
     }
 
     /// Returns the smallest indexes that together have all admitted entries. It ignores the tag: with one, the
@@ -90,6 +96,9 @@ pub struct ListEntry {
     pub added_at: Timestamp,
     /// Whether the user has muted it.
     pub muted: bool,
+    /// Whether only mentions notify the user.
+    #[serde(default)]
+    pub mentions_only: bool,
     /// Whether the user has pinned it.
     pub pinned: bool,
     /// Whether the user has archived it.
@@ -97,6 +106,9 @@ pub struct ListEntry {
     pub(super) version: ListVersion,
     /// The count of its summary.
     pub(super) unread: Unread,
+    /// The mentions of its summary.
+    #[serde(default)]
+    pub(super) mentions: u64,
     /// Whether it was encrypted as of its summary.
     pub(super) encrypted: bool,
     /// Its tags as of its summary.
@@ -117,6 +129,8 @@ impl ListEntry {
             at: entry.last_activity(),
             added_at: entry.at,
             muted: entry.muted,
+            mentions_only: entry.mentions_only,
+            mentions: entry.summary.map_or(0, |summary| summary.mentions),
             pinned: entry.pinned,
             archived: entry.archived,
             version: entry.version,
@@ -128,6 +142,11 @@ impl ListEntry {
             #[cfg(feature = "testing")]
             simulated: Default::default(),
         }
+    }
+
+    /// Returns which of the conversation's messages notify the user.
+    pub fn notifications(&self) -> chat::NotificationLevel {
+        chat::NotificationLevel::from_flags(self.muted, self.mentions_only)
     }
 
     pub(super) fn sort_key(&self) -> SortKey {

@@ -1,6 +1,6 @@
 //! Ranges of messages, and the part of a conversation's history that a member may see.
 
-use chat::{ChangeNumber, ConversationHead, ConversationKind, HistoryVisibility, Member, Seq};
+use chat::{ChangeNumber, ConversationKind, HistoryVisibility, Member, Seq};
 
 /// The order in which messages are read, which also decides from which end the limit counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,21 +50,5 @@ pub fn changes_visible_from(kind: &ConversationKind, member: &Member) -> ChangeN
         }
         ConversationKind::Group { history: HistoryVisibility::All, .. }
         | ConversationKind::Direct { .. } => ChangeNumber(0),
-    }
-}
-
-/// Returns the first seq that `member` may see and that has not expired.
-pub fn visible_from(head: &ConversationHead, member: &Member) -> Seq {
-    permitted_from(&head.kind, member).max(head.expired.next())
-}
-
-/// Returns the first seq that `member` may see, ignoring expiry.
-pub(crate) fn permitted_from(kind: &ConversationKind, member: &Member) -> Seq {
-    match kind {
-        ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
-            member.joined_at.next()
-        }
-        ConversationKind::Group { history: HistoryVisibility::All, .. }
-        | ConversationKind::Direct { .. } => Seq(1),
     }
 }

@@ -235,7 +235,9 @@ async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
     let id = ConversationId::direct(&alice.user, &bob.user);
     let unread = || {
         let view = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
-        let unread = unread_messages(&fake, id, &view, &bob.user).expect("memory").unread;
+        let unread = unread_messages(&fake, id, &view, &bob.user, MentionSearch::Counted)
+            .expect("memory")
+            .unread;
         (unread.count, unread.is_capped)
     };
     let send = |from: &Identity, to: &str, numbers: std::ops::Range<u32>| {
@@ -305,7 +307,10 @@ async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let conversation = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
     fake.send_direct(&bob, "alice", "meanwhile");
     assert_eq!(
-        unread_messages(&fake, id, &conversation, &bob.user).expect("memory").unread.count,
+        unread_messages(&fake, id, &conversation, &bob.user, MentionSearch::Counted)
+            .expect("memory")
+            .unread
+            .count,
         3
     );
 }

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use chat::limits::UNREAD_MAX;
-use chat::{ConversationId, ConversationView, Seq, Unread, UnreadBlock, UserHash, UserId};
+use chat::{
+    ConversationId, ConversationView, Seq, Unread, UnreadBlock, UnreadItem, UserHash, UserId,
+};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
@@ -21,6 +23,9 @@ use crate::state::ShardReader;
 const BLOCKS_PER_SCAN: u64 = UNREAD_MAX / chat::UNREAD_BLOCK_SEQS + 2;
 /// The most scans of one count. They pass about 16,000 messages, including the user's own.
 const SCANS_MAX: usize = 16;
+/// The most scans in search of a mention to notify of. A channel repeats that search for each member after each
+/// post, and does so soon after it, so about 1,000 messages are enough.
+const MENTION_SCANS_MAX: usize = 1;
 /// The most messages of the user that are passed in search of one from someone else.
 const OWN_MESSAGES_MAX: usize = 1000;
 
@@ -29,10 +34,20 @@ const OWN_MESSAGES_MAX: usize = 1000;
 pub struct UnreadMessages {
     /// How many there are.
     pub unread: Unread,
-    /// How many of the counted ones mention the user.
+    /// How many of them mention the user, as far as the [`MentionSearch`] goes. At most [`UNREAD_MAX`].
     pub mentions: u64,
     /// The newest one; 0 if there is none.
     pub newest: Seq,
+}
+
+/// How far [`unread_messages`] looks for mentions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MentionSearch {
+    /// Among the counted messages.
+    Counted,
+    /// Also beyond [`UNREAD_MAX`], which costs up to 16 times as much. This is for users who are notified only of
+    /// mentions: they leave a busy conversation unread, and a mention must not drop out of their badge.
+    Deep,
 }
 
 /// Returns the messages that `user` has not read; none for a non-member. `view` must have been read
@@ -45,8 +60,11 @@ pub fn unread_messages(
     id: ConversationId,
     view: &ConversationView,
     user: &UserId,
+    search: MentionSearch,
 ) -> Result<UnreadMessages, StoreError> {
     let mut found = UnreadMessages::default();
+    let is_marked = view.members.get(user).is_some_and(|(member, _)| member.marked_unread);
+    found.unread.is_marked = is_marked && !view.head.is_unlisted();
     let Some(news_after) = view.news_after(user) else { return Ok(found) };
     let seqs = news_after.max(view.user_progress(user).read).next()..=view.head.last_seq;
     if seqs.is_empty() {
@@ -61,11 +79,14 @@ pub fn unread_messages(
             let items =
                 block.items().filter(|it| seqs.contains(&it.seq(number)) && !it.is_from(user));
             for item in Vec::from_iter(items).into_iter().rev() {
-                if found.unread.count == UNREAD_MAX {
+                if found.unread.count < UNREAD_MAX {
+                    found.unread.count += 1;
+                } else {
                     found.unread.is_capped = true;
-                    return Ok(found);
+                    if search == MentionSearch::Counted || found.mentions == UNREAD_MAX {
+                        return Ok(found);
+                    }
                 }
-                found.unread.count += 1;
                 found.mentions += u64::from(item.mentions(user));
                 found.newest = found.newest.max(item.seq(number));
             }
@@ -90,16 +111,58 @@ pub fn newest_notifying(
     seqs: RangeInclusive<Seq>,
     ignored: &BTreeSet<UserHash>,
 ) -> Result<Option<Seq>, StoreError> {
+    newest_matching(replica, id, seqs, SCANS_MAX, |item| !ignored.contains(&item.sender()))
+}
+
+/// Like [`newest_notifying`], but only of the messages that mention `user`, and among the newest 1,000 or so.
+///
+/// # Errors
+/// On a storage error.
+pub fn newest_mention(
+    replica: &ShardReader,
+    id: ConversationId,
+    seqs: RangeInclusive<Seq>,
+    ignored: &BTreeSet<UserHash>,
+    user: UserHash,
+) -> Result<Option<Seq>, StoreError> {
+    let is_match = |item: UnreadItem<'_>| item.mentions(user) && !ignored.contains(&item.sender());
+    newest_matching(replica, id, seqs, MENTION_SCANS_MAX, is_match)
+}
+
+/// Returns whether `user` has deleted the conversation for themselves, and nobody has written since. A change of
+/// keys, or an encrypted reaction, does not bring it back. `view` must have been read for `user`.
+///
+/// # Errors
+/// On a storage error.
+pub fn is_hidden(
+    replica: &ShardReader,
+    id: ConversationId,
+    view: &ConversationView,
+    user: &UserId,
+) -> Result<bool, StoreError> {
+    let member = view.members.get(user).filter(|(member, _)| !member.marked_unread);
+    let Some(cleared) = member.and_then(|(member, _)| member.cleared) else { return Ok(false) };
+    Ok(newest_matching(replica, id, cleared.next()..=view.head.last_seq, SCANS_MAX, |_| true)?
+        .is_none())
+}
+
+fn newest_matching(
+    replica: &ShardReader,
+    id: ConversationId,
+    seqs: RangeInclusive<Seq>,
+    scans_max: usize,
+    is_match: impl Fn(UnreadItem<'_>) -> bool,
+) -> Result<Option<Seq>, StoreError> {
     let first_block = UnreadBlock::number_of(*seqs.start());
     let mut end = UnreadBlock::number_of(*seqs.end()) + 1;
     // The newest block alone nearly always decides.
-    for blocks in std::iter::once(1).chain([BLOCKS_PER_SCAN; SCANS_MAX]) {
+    for blocks in std::iter::once(1).chain(std::iter::repeat_n(BLOCKS_PER_SCAN, scans_max)) {
         if seqs.is_empty() || end == first_block {
             break;
         }
         let start = end.saturating_sub(blocks).max(first_block);
         for (number, block) in replica.unread_blocks(id, start..end)? {
-            let items = block.items().filter(|item| !ignored.contains(&item.sender()));
+            let items = block.items().filter(|item| is_match(*item));
             let newest = items.map(|item| item.seq(number)).filter(|seq| seqs.contains(seq)).max();
             if newest.is_some() {
                 return Ok(newest);

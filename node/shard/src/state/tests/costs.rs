@@ -308,7 +308,12 @@ fn confirmed_group(others: u64) -> (TestShard, Arc<CountingTables>) {
 fn list_entry_reads_do_not_depend_on_group_size() {
     let rows_read = [20, 1000].map(|others| {
         let (shard, tables) = confirmed_group(others);
-        let entry = ConversationSummary::read(&shard.reader(), team(), &user("m0"));
+        let entry = ConversationSummary::read(
+            &shard.reader(),
+            team(),
+            &user("m0"),
+            history::MentionSearch::Counted,
+        );
         let entry = entry.expect("no error").expect("m0 is a member");
         assert_eq!(
             (entry.view.member_count(), entry.messages.unread.count),
@@ -347,8 +352,15 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         shard.run(&[send_in_team("alice", backend, "last")]);
         let view = reader.view(team(), &[&alice]).expect("no error").expect("it exists");
         tables.take_rows_read();
-        let found = history::unread_messages(&reader, team(), &view, &alice).expect("no error");
-        assert_eq!(found.unread, chat::Unread { count: 1000, is_capped: true });
+        let found = history::unread_messages(
+            &reader,
+            team(),
+            &view,
+            &alice,
+            history::MentionSearch::Counted,
+        )
+        .expect("no error");
+        assert_eq!(found.unread, chat::Unread { count: 1000, is_capped: true, is_marked: false });
         tables.take_rows_read()
     });
     // One scan of the unread index, and no message.

@@ -92,8 +92,11 @@ impl Corrector<'_> {
     /// Returns the corrections that `display` needs, and whether every shard could be read.
     async fn find(&self, display: &PushDisplay) -> (Vec<PushContent>, bool) {
         let shards = &self.job.context.shards;
-        let current =
-            read_available(shards, Recency::Monotonic, self.recipient, &display.alerts).await;
+        let shown = display.alerts.iter().map(|alert| alert.conversation).collect();
+        let Ok(recipient) = self.recipient.in_conversations(shards, shown).await else {
+            return (Vec::new(), false);
+        };
+        let current = read_available(shards, Recency::Monotonic, &recipient, &display.alerts).await;
         let current =
             current.inspect_err(|error| tracing::debug!(?error, "cannot check push alerts"));
         let Ok(current) = current else { return (Vec::new(), false) };
@@ -106,7 +109,7 @@ impl Corrector<'_> {
                 continue;
             }
             let query = CheckNotification {
-                recipient: self.recipient.clone(),
+                recipient: recipient.clone(),
                 conversation: shown.conversation,
                 seq: shown.seq,
             };

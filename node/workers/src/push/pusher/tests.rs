@@ -43,7 +43,7 @@ impl OutgoingHttp for FakeServers {
         self.0.lock().push(request.url);
         Box::pin(async move {
             sleep(delay).await;
-            Ok(Response { status, retry_after: None, body: Bytes::new() })
+            Ok(Response { status, retry_after: None, body: Bytes::new(), ..Response::default() })
         })
     }
 }

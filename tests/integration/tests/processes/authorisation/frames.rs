@@ -324,6 +324,7 @@ impl BinaryConnection {
                 | server_frame::Frame::ChannelHeads(_)
                 | server_frame::Frame::Heads(_)
                 | server_frame::Frame::ListChanged(_)
+                | server_frame::Frame::EntryChanged(_)
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)
                 | server_frame::Frame::Typing(_)

@@ -143,7 +143,11 @@ async fn post_notifies_only_offline_members_who_have_not_muted_written_or_read_i
     let members = ["muted", "offline", "online", "reader"].map(str::to_owned);
     let channel = TestChannel::start(&members, "quick").await;
     let TestChannel { fake, id, .. } = &channel;
-    let mute = UserCommand::SetMuted { conversation: *id, muted: true, last_seq: Seq(0) };
+    let mute = UserCommand::SetNotifications {
+        conversation: *id,
+        level: chat::NotificationLevel::None,
+        last_seq: Seq(0),
+    };
     fake.apply_user(&user("muted"), &mute);
     let online = user("online");
     let device = DeviceId(2);

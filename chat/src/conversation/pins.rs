@@ -1,0 +1,78 @@
+//! Pinned messages, which all members of a conversation share.
+//!
+//! A pin is only a seq in [`ConversationHead::pins`](super::ConversationHead::pins), and never a copy of
+//! the message. Readers apply the usual rules to that seq, so a pin cannot show a message to someone who
+//! may not see it. Deleting or expiring the message removes the pin in the same command.
+
+use super::changes::{append_change, change_info};
+use super::{Conversation, outcome_only, refused};
+use crate::chain::Digest;
+use crate::change::{ChangeDedupRecord, ChangeKind, ChangeWriteSet, MessageOp};
+use crate::event::{ApplyResult, Event, WriteSet};
+use crate::id::UserId;
+use crate::limits::PINS_MAX;
+use crate::number::{Seq, Timestamp};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::slot::ConversationId;
+
+/// Pins or unpins message `seq`. The caller has checked that `by` may do so. If the message is in that state
+/// already, the outcome is a duplicate.
+pub(super) fn set(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    by: &UserId,
+    seq: Seq,
+    pinned: bool,
+) -> ApplyResult {
+    let head = &conversation.head;
+    if head.pins.contains(&seq) == pinned {
+        let (at, change) = (head.last_at, head.last_change);
+        return outcome_only(Outcome::Duplicate(CommitInfo {
+            seq,
+            at,
+            change,
+            ..CommitInfo::default()
+        }));
+    }
+    if !pinned {
+        conversation.head.pins.remove(&seq);
+    } else if head.pins.len() < PINS_MAX || remove_invisible_pins(conversation) {
+        conversation.head.pins.insert(seq);
+    } else {
+        return refused(Refusal::TooManyPins { limit: PINS_MAX as u64 });
+    }
+    let change = append_change(conversation, id, at, by, ChangeKind::Pinned { seq, pinned });
+    let digest = Digest::from_op(seq, &MessageOp::Pin(pinned));
+    let writes = ChangeWriteSet {
+        change: change.clone(),
+        dedup: Some(ChangeDedupRecord {
+            number: change.number,
+            at: change.at,
+            digest,
+            text_digest: None,
+        }),
+        patch: None,
+        keeps_text: false,
+        erased_message: None,
+        erased_edits: Vec::new(),
+    };
+    ApplyResult {
+        outcome: Outcome::Accepted(change_info(&change)),
+        event: Some(Event::Changed(change)),
+        writes: WriteSet { head: true, change: Some(Box::new(writes)), ..WriteSet::default() },
+        outbox: Vec::new(),
+    }
+}
+
+/// Removes the pins that no member can see any more, and so no member could unpin. Returns whether there
+/// were any.
+///
+/// Of a channel, only the owners, the admins and the requesting member are loaded, so only they count.
+fn remove_invisible_pins(conversation: &mut Conversation) -> bool {
+    let Conversation { head, members, .. } = conversation;
+    let first_visible = members.values().map(|member| head.visible_from(member)).min();
+    let count = head.pins.len();
+    head.pins.retain(|seq| Some(*seq) >= first_visible);
+    head.pins.len() < count
+}
