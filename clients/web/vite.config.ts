@@ -24,9 +24,9 @@ const keptOnceFetched = (name: string) => ({
 })
 
 /**
- * Lists the chunks that the chat page imports, so that the service worker caches them, and none that
- * only the console does. Browsers ignore the unknown link relation. A chunk that is imported on demand
- * is cached only once the page has fetched it.
+ * Lists the chunks that the chat page imports, at once or on demand, so that the service worker caches them, and none
+ * that only the console does. Browsers ignore the unknown link relation. The highlighter of code is large and few users
+ * need it, so it is cached only once the page has fetched it.
  */
 const listLazyChunks: Plugin = {
   name: 'list-lazy-chunks',
@@ -35,23 +35,24 @@ const listLazyChunks: Plugin = {
     order: 'post',
     handler(page, { path, bundle = {}, chunk }) {
       const names = new Set(path === '/index.html' && chunk ? [chunk.fileName] : [])
-      const onDemand = new Set<string>()
       for (const name of names) {
         const file = bundle[name]
         if (file?.type !== 'chunk') continue
-        for (const other of [...file.imports, ...(file.viteMetadata?.importedCss ?? [])])
+        for (const other of [
+          ...file.imports,
+          ...file.dynamicImports,
+          ...(file.viteMetadata?.importedCss ?? []),
+        ])
           names.add(other)
-        for (const other of file.dynamicImports) onDemand.add(other)
       }
-      const links = [...names]
+      return [...names]
         .filter((name) => name in bundle && !page.includes(name))
         .sort()
-        .map((name) => ({
-          tag: 'link',
-          attrs: { rel: 'kept', href: `/${name}` },
-          injectTo: 'head' as const,
-        }))
-      return [...links, ...[...onDemand].map(keptOnceFetched)]
+        .map((name) =>
+          name.startsWith('assets/highlighter-')
+            ? keptOnceFetched(name)
+            : { tag: 'link', attrs: { rel: 'kept', href: `/${name}` }, injectTo: 'head' as const },
+        )
     },
   },
 }

@@ -73,6 +73,8 @@ const copyForNodes: Plugin = {
 export default defineConfig({
   plugins: [svelte(), completePackage, copyEncryptionModule, copyForNodes],
   publicDir: false,
+  // The list of emoji is found relative to the script, wherever that is served from.
+  base: './',
   build: {
     target: 'es2022',
     // These have `light-dark()`. Its substitute cannot follow the application's `color-scheme`.

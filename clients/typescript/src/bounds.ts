@@ -4,6 +4,7 @@
 // encrypted message. A value beyond them is cut rather than refused: a message that fails its batch
 // would be delivered again forever, and hold up every conversation.
 
+import { boundLinkPreview } from './link-preview.js'
 import type { Attachment, CustomData, Message, SeqRange } from './records.js'
 import { limitGraphemes } from './text.js'
 
@@ -78,17 +79,21 @@ function isWithinDepth(value: unknown, depth: number): boolean {
   return depth > 0 && Object.values(value).every((child) => isWithinDepth(child, depth - 1))
 }
 
-type Content = Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread'>
+type Content = Pick<
+  Message,
+  'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'linkPreview'
+>
 
 /** Bounds the fields that a sender chooses. */
 export function boundContent<T extends Content>(content: T): T {
-  const { text, custom, uris, attachments, replyTo, thread } = content
+  const { text, custom, uris, attachments, replyTo, thread, linkPreview } = content
   return {
     ...content,
     text: boundText(text),
     uris: uris.slice(0, ATTACHMENTS_MAX).map((uri) => boundText(uri, URI_LENGTH_MAX)),
     replyTo: boundCount(replyTo),
     ...(thread && { thread: boundCount(thread) }),
+    ...(linkPreview && { linkPreview: boundLinkPreview(linkPreview) }),
     ...(custom && { custom: boundCustom(custom) }),
     ...(attachments && { attachments: attachments.slice(0, ATTACHMENTS_MAX).map(boundAttachment) }),
   }
@@ -126,6 +131,8 @@ export function boundMessage(message: Message): Message {
       uris: [],
       attachments: undefined,
       mentions: undefined,
+      mentionAll: undefined,
+      linkPreview: undefined,
       reactions: [],
     }),
   }

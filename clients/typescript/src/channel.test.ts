@@ -512,9 +512,11 @@ describe('the client', () => {
       ]),
     )
 
-    await client.addMembers('news', range(1, 2_001).map(String))
+    await client.groups.addMembers('news', range(1, 2_001).map(String))
     expect(batches).toEqual([1_000, 1_000, 1])
-    await expect(client.encrypt(news)).rejects.toMatchObject({ code: 'unsupported_in_channel' })
+    await expect(client.encryption.enable(news)).rejects.toMatchObject({
+      code: 'unsupported_in_channel',
+    })
     client.setTyping(news)
     await eventually(() => expect(errors).toMatchObject([{ code: 'unsupported_in_channel' }]))
     await client.close()

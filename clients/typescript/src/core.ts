@@ -83,6 +83,9 @@ export type StoreRecord =
   | { type: 'changes'; changes: Change[] }
   | { type: 'heads'; heads: (Head | ChannelHead)[]; at: number }
   | { type: 'listFlags'; conversation: ConversationId; flags: ListFlags }
+  | Extract<ServerFrame, { type: 'entryChanged' }>
+  /** The user has read in a conversation, which removes their mark that it is unread. */
+  | { type: 'unmark'; conversation: ConversationId }
   | { type: 'tried'; id: string }
   | { type: 'stored'; id: string; seq: number; at: number; order: number }
   | { type: 'failed'; id: string; problem: Problem }
@@ -563,6 +566,7 @@ export class Core {
         this.#onChanges(frame.changes, now)
         break
       case 'listFlags':
+      case 'entryChanged':
       case 'status':
         this.#record(frame)
         break

@@ -50,10 +50,12 @@ test('edits and reactions are encrypted, applied, and neither shown nor counted'
   anna.on('reaction', ({ reaction }) => events.push(reaction))
   ben.on('message', ({ message }) => events.push(`message ${message.text}`))
   const message = await send(anna, 'secnd')
-  await anna.edit(message, 'second')
+  await anna.messages.edit(message, 'second')
   await eventually(() => texts(ben)).toEqual(['first', 'second'])
-  await ben.react(message, '👍')
-  await expect(ben.edit(message, 'mine')).rejects.toMatchObject({ code: 'invalid_request' })
+  await ben.messages.react(message, '👍')
+  await expect(ben.messages.edit(message, 'mine')).rejects.toMatchObject({
+    code: 'invalid_request',
+  })
   await eventually(() => events).toEqual(['message secnd', 'second', '👍'])
   const { conversation, messages, pending } = await view(ben)
   expect(messages.at(-1)).toMatchObject({
@@ -69,17 +71,17 @@ test('edits and reactions are encrypted, applied, and neither shown nor counted'
     true,
     true,
   ])
-  expect(await ben.search('SECO')).toMatchObject({
+  expect(await ben.messages.search('SECO')).toMatchObject({
     server: 'complete',
     messages: [{ seq: message.seq, text: 'second' }],
   })
   node.isRestDown = true
   expect(
-    (await ben.search('first')).server,
+    (await ben.messages.search('first')).server,
     'only an unencrypted conversation needs the cluster',
   ).toBe('complete')
-  await ben.saveDraft(direct('carl'), 'hello')
-  expect(await ben.search('first')).toMatchObject({
+  await ben.inbox.saveDraft(direct('carl'), { text: 'hello' })
+  expect(await ben.messages.search('first')).toMatchObject({
     server: 'unavailable',
     error: { code: 'unavailable' },
     messages: [{ text: 'first' }],
@@ -95,7 +97,7 @@ test('a new device is announced to the others, and reports earlier messages as u
   await send(anna, 'second')
   await eventually(() => texts(late)).toEqual(['(before)', 'second'])
   expect(await announced(late)).toEqual([])
-  late.markRead({ conversation: node.log.id, seq: 4 })
+  late.inbox.markRead({ conversation: node.log.id, seq: 4 })
   await eventually(() => node.reads.at(-1)).toEqual({
     user: 'ben',
     seq: 4,
@@ -108,9 +110,9 @@ describe('key backup', () => {
     const { anna, ben } = await start()
     const edited = await send(anna, 'draft')
     const deleted = await send(anna, 'regretted')
-    await anna.edit(edited, 'final')
-    await anna.react(deleted, '👎')
-    await anna.verify(peerOf(anna), (await anna.safetyNumber(peerOf(anna)))!)
+    await anna.messages.edit(edited, 'final')
+    await anna.messages.react(deleted, '👎')
+    await anna.encryption.verify(peerOf(anna), (await anna.encryption.safetyNumber(peerOf(anna)))!)
     expect([await anna.keyBackup.wouldLoseHistory(), (await anna.keyBackup.load()).state]).toEqual([
       true,
       'none',
@@ -123,7 +125,7 @@ describe('key backup', () => {
     expect(entryIds()).toHaveLength(9)
     await anna.close()
     // No device with the key sees this deletion.
-    await ben.delete(deleted)
+    await ben.messages.delete(deleted)
     const { entries } = node.backups.get('anna')!
     entries.set(entryIds()[7]!, entries.get(entryIds()[2]!)!)
 
@@ -134,10 +136,10 @@ describe('key backup', () => {
     ).rejects.toMatchObject({ code: 'wrong_recovery_key' })
     await late.keyBackup.unlock(recoveryKey.toLowerCase())
     expect(await late.keyBackup.restored()).toMatchObject({ state: 'active', damaged: 1 })
-    expect((await late.search('final')).messages).toMatchObject([{ seq: edited.seq }])
+    expect((await late.messages.search('final')).messages).toMatchObject([{ seq: edited.seq }])
     expect(await texts(late)).toEqual(['first', 'final', '(deleted)', '(before)', 'last'])
     await eventually(
-      async () => (await late.verifications(peerOf(late)).load()).members,
+      async () => (await late.encryption.verifications(peerOf(late)).load()).members,
     ).toMatchObject([{ userId: 'ben', state: 'verified' }])
     await eventually(entryIds).toHaveLength(7)
   })
@@ -146,16 +148,20 @@ describe('key backup', () => {
     const long = 'c'.repeat(255)
     const { anna } = await start(['anna', 'ben', long])
     await signIn(long)
-    await eventually(() => anna.safetyNumber(peerOf(anna), long)).toBeDefined()
+    await eventually(() => anna.encryption.safetyNumber(peerOf(anna), long)).toBeDefined()
     const recoveryKey = await anna.keyBackup.create()
-    await anna.verify(peerOf(anna), (await anna.safetyNumber(peerOf(anna), long))!, long)
+    await anna.encryption.verify(
+      peerOf(anna),
+      (await anna.encryption.safetyNumber(peerOf(anna), long))!,
+      long,
+    )
     await anna.keyBackup.wouldLoseHistory()
     expect(entryIds()[0]).toMatch(/^i\/ [0-9a-f]{64}$/)
     const late = await signIn('anna')
     await late.keyBackup.unlock(recoveryKey)
     expect(await late.keyBackup.restored()).toMatchObject({ damaged: 0 })
     await eventually(
-      async () => (await late.verifications(peerOf(late)).load()).members,
+      async () => (await late.encryption.verifications(peerOf(late)).load()).members,
     ).toMatchObject([{ state: 'unverified' }, { userId: long, state: 'verified' }])
   })
 

@@ -35,7 +35,13 @@ const BATCH_MESSAGES_MAX = 512
 /** Delay after a store failure, such as a full disk. */
 const STORE_RETRY_DELAY_MS = 1_000
 /** Records after which the unread total may be another. */
-const UNREAD_RECORD_TYPES = new Set<StoreRecord['type']>(['heads', 'read', 'left', 'listFlags'])
+const UNREAD_RECORD_TYPES = new Set<StoreRecord['type']>([
+  'heads',
+  'read',
+  'left',
+  'listFlags',
+  'entryChanged',
+])
 /** Records that make the core's copy of the outbox stale. */
 const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>([
   'stored',
@@ -344,6 +350,8 @@ export class Engine {
       actions.push(...this.#core.handle(read, Date.now()))
     }
     const entries = await this.#encryptSends(actions, keys)
+    for (const event of events)
+      if (event.kind === 'read') entries.push({ type: 'unmark', conversation: event.conversation })
     this.#loadModuleIfDue(keys)
     const { update, requests } = await this.#finishKeys(keys)
     if (update) entries.push({ type: 'keys', update })
@@ -356,7 +364,7 @@ export class Engine {
     if (result && entries.some((entry) => entry.type !== 'resume'))
       this.listener.onStoreChanged(result.updates)
     if (result) this.#backup.wake()
-    await this.#addUnreadableRanges(actions)
+    await this.#completeReadConfirmations(actions)
     if (this.#stopped) return
     this.#keyCalls.answer()
     keys.onRewritten(result?.rewritten ?? [])
@@ -447,15 +455,16 @@ export class Engine {
   }
 
   /** Every read confirmation passes here, after the batch's messages are stored, whatever caused it. */
-  async #addUnreadableRanges(actions: Action[]): Promise<void> {
+  async #completeReadConfirmations(actions: Action[]): Promise<void> {
     for (const action of actions) {
       if (action.type !== 'sendFrame' || action.frame.type !== 'confirm' || !action.frame.read)
         continue
-      action.frame.unreadable = await this.store.unreadable(
-        action.frame.conversation,
-        action.frame.seq,
-        this.me,
-      )
+      const { frame } = action
+      const row = await this.store.conversation(frame.conversation)
+      // The core repeats its confirmations on each new connection. The user has read nothing then, but the
+      // cluster would remove their mark that the conversation is unread, which another device may have set.
+      if (row?.markedUnread || frame.seq <= (row?.acknowledgedRead ?? 0)) frame.read = false
+      else frame.unreadable = await this.store.unreadable(frame.conversation, frame.seq, this.me)
     }
   }
 
@@ -668,7 +677,9 @@ export class Engine {
     const progressed: ConversationId[] = []
     for (const entry of entries) {
       if (entry.type === 'heads') heads.push(...entry.heads)
-      else if (entry.type === 'listFlags') flagged.push(entry.conversation)
+      else if (entry.type === 'listFlags' || entry.type === 'entryChanged')
+        flagged.push(entry.conversation)
+      else if (entry.type === 'unmark') this.#list.request({ kind: 'edits' })
       else if (entry.type === 'left') this.#list.onEntryChanged(entry.conversation)
       else if (entry.type === 'read') progressed.push(entry.conversation)
       else if (entry.type === 'messages' && entry.page) progressed.push(entry.page.conversation)
@@ -704,7 +715,7 @@ export class Engine {
     const rows = entries.map(({ row }) => row)
     this.#join(rows.filter(({ encrypted }) => encrypted))
     for (const { listed, row, wasCurrent } of entries) {
-      if (row.read > listed.read)
+      if (row.read > listed.read && !row.markedUnread)
         this.dispatch({ kind: 'read', conversation: row.id, seq: row.read })
       if (!wasCurrent) this.#checkHistoryEnd(row.id, row.last, listed.last)
     }
@@ -719,8 +730,8 @@ export class Engine {
 
   /** Confirms reads that happened offline, possibly in a tab that has since closed. */
   async #confirmOfflineReads(): Promise<void> {
-    for (const { id, read } of await this.store.unconfirmedReads())
-      this.dispatch({ kind: 'read', conversation: id, seq: read })
+    for (const { id, read, markedUnread } of await this.store.unconfirmedReads())
+      if (!markedUnread) this.dispatch({ kind: 'read', conversation: id, seq: read })
   }
 
   /** Lets the core confirm across a head once each unread message before it is stored. */

@@ -43,7 +43,7 @@ export async function forwardedContent(
   target: Conversation | undefined,
   custom: CustomData | undefined,
   download: (uri: string) => Promise<Blob>,
-): Promise<{ text: string; custom: CustomData; files: OutgoingFile[] }> {
+): Promise<Pick<Message, 'text' | 'linkPreview'> & { custom: CustomData; files: OutgoingFile[] }> {
   if (!Array.isArray(message?.uris) || !canForward(message))
     throw invalid('message', 'must be a readable message that is not deleted')
   const isTargetPlain =
@@ -79,5 +79,11 @@ export async function forwardedContent(
       })
     }
   }
-  return { text: message.text, custom: { ...custom, [FORWARDED_FIELD]: true }, files }
+  const { text, linkPreview } = message
+  return {
+    text,
+    custom: { ...custom, [FORWARDED_FIELD]: true },
+    files,
+    ...(linkPreview && { linkPreview }),
+  }
 }

@@ -1,7 +1,14 @@
 // The chat client for browsers and Node.js. Start with `createClient`.
 
+export type { Account } from './api/account.js'
+export type { Blocks } from './api/blocks.js'
+export type { MessageRef } from './api/context.js'
+export type { Encryption } from './api/encryption.js'
+export type { Groups } from './api/groups.js'
+export type { Inbox } from './api/inbox.js'
+export type { Messages } from './api/messages.js'
 export { can, type Capability } from './capabilities.js'
-export { createClient, type Client, type MessageRef } from './client.js'
+export { createClient, type Client } from './client.js'
 export { closeCodeBlock } from './code-blocks.js'
 export { SynodError, type Problem } from './errors.js'
 export type { DownloadOptions, Files } from './files/files.js'
@@ -12,14 +19,19 @@ export { canRecordVoice, recordVoice, type VoiceRecording } from './files/voice.
 export { canForward, isForwarded, type ForwardOptions } from './forward.js'
 export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
 export type { Invitation, InvitationPreview, Invitations } from './invitations.js'
+export { previewImage, type LinkPreview } from './link-preview.js'
 export { mentionAt, MENTIONS_MAX } from './mentions.js'
 export { AVATAR_BYTES_MAX, type FoundUsers, type Profiles } from './profiles/profiles.js'
 export type { NotificationContent, NotificationWorker } from './notification.js'
 export { Notifier, type NotifierOptions } from './notifier.js'
-export type { PushWorker } from './push-subscription.js'
+export type { PushSubscriber, PushWorker } from './push-subscription.js'
 export {
   assetId,
   isByBackend,
+  mentionsUser,
+  notificationLevel,
+  PINS_MAX,
+  type NotificationLevel,
   type Attachment,
   type Change,
   type Conversation,

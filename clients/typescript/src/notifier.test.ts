@@ -62,7 +62,7 @@ function tabs() {
     on,
     conversations,
     blocks: { getSnapshot: () => ({ users: ['troll'] }), subscribe: () => () => {} },
-    conversation: async (id: string) => rows.get(id),
+    inbox: { get: async (id: string) => rows.get(id) },
     userId: 'ann' as string | undefined,
   }
   const options = {
@@ -79,11 +79,11 @@ function tabs() {
   const receive = (
     conversation: string,
     seq: number,
-    { own = false, at = Date.now(), sender = 'bob' } = {},
+    { own = false, at = Date.now(), sender = 'bob', mentionAll = false } = {},
   ) => {
     update(conversation)
     emit('message', {
-      message: { conversation, seq, at, sender, text: `${conversation}${seq}` },
+      message: { conversation, seq, at, sender, mentionAll, text: `${conversation}${seq}` },
       own,
     })
   }
@@ -185,4 +185,14 @@ test('a browser that ignores tags and `renotify` rings once and keeps one notifi
       { title: 'bob', body: `${seq}` },
     )
   expect([[...stacked].map(({ body }) => body), alerts]).toEqual([['2'], 1])
+})
+
+test('at the level `mentions`, a mention is notified even if another message follows at once', async () => {
+  const { update, receive } = tabs()
+  for (const id of ['a', 'b']) update(id, { mentionsOnly: true })
+  receive('a', 1)
+  receive('b', 1, { mentionAll: true })
+  receive('b', 2)
+  await settle()
+  expect(bodies()).toEqual(['b1'])
 })

@@ -11,7 +11,7 @@ import {
   type NotificationContent,
   type NotificationWorker,
 } from './notification.js'
-import type { Conversation, Message } from './records.js'
+import { mentionsUser, type Conversation, type Message } from './records.js'
 
 /** Messages that arrive within this time cause one notification for each conversation. */
 const BATCH_MS = 300
@@ -33,11 +33,11 @@ export interface NotifierOptions {
   onError(error: unknown): void
 }
 
-type NotifierClient = Pick<Client, 'on' | 'conversations' | 'conversation' | 'blocks' | 'userId'>
+type NotifierClient = Pick<Client, 'on' | 'conversations' | 'inbox' | 'blocks' | 'userId'>
 
 const openLock = (id: ConversationId) => `synod-open-${id}`
 
-/** Notifies of other users' unread messages, except from blocked users, in muted conversations and in one that the user is looking at. For browsers only. */
+/** Notifies of other users' unread messages, as far as each conversation's notification level allows. It is silent about blocked users, and in a conversation that the user is looking at. For browsers only. */
 export class Notifier {
   readonly #client: NotifierClient
   readonly #worker: NotificationWorker
@@ -45,6 +45,8 @@ export class Notifier {
   readonly #listening = new AbortController()
   /** The newest message of each conversation in the current batch. */
   readonly #batch = new Map<ConversationId, Message>()
+  /** Likewise, among the messages that mention the user. */
+  readonly #mentions = new Map<ConversationId, Message>()
   #timer: ReturnType<typeof setTimeout> | undefined
   #startedAt = Date.now()
   #burst = { endsAt: 0, conversations: new Set<ConversationId>() }
@@ -96,6 +98,8 @@ export class Notifier {
   #add(message: Message): void {
     if (message.at < this.#startedAt && Date.now() - this.#startedAt < BACKLOG_MS) return
     this.#batch.set(message.conversation, message)
+    if (mentionsUser(message, this.#client.userId ?? ''))
+      this.#mentions.set(message.conversation, message)
     this.#schedule()
   }
 
@@ -109,7 +113,9 @@ export class Notifier {
 
   async #update(): Promise<void> {
     const messages = [...this.#batch.values()].sort((a, b) => b.at - a.at)
+    const mentions = new Map(this.#mentions)
     this.#batch.clear()
+    this.#mentions.clear()
     // The snapshot may not have the batch's conversations yet.
     const list = this.#client.conversations
     const rows = new Map(
@@ -125,16 +131,17 @@ export class Notifier {
     ])
     // Only the entry says whether a conversation is muted. Without it, the user is notified.
     for (const id of [...needed].filter((id) => !rows.get(id)?.listed).slice(0, LOOKUPS_MAX)) {
-      const row = await this.#client.conversation(id).catch(() => undefined)
+      const row = await this.#client.inbox.get(id).catch(() => undefined)
       if (row) rows.set(id, row)
     }
     await closeNotifications(this.#worker, ({ conversationId, seq }) => {
       const row = rows.get(conversationId)
       return !this.#client.userId || (row !== undefined && this.#isObsolete(row, seq))
     })
-    for (const message of messages) {
-      const row = rows.get(message.conversation)
-      if (row && !this.#isObsolete(row, message.seq)) await this.#notify(message, row)
+    for (const newest of messages) {
+      const row = rows.get(newest.conversation)
+      const message = row?.mentionsOnly ? mentions.get(row.id) : newest
+      if (row && message && !this.#isObsolete(row, message.seq)) await this.#notify(message, row)
     }
     // A message that is still shown may have been edited.
     for (const data of (await this.#worker.getNotifications()).map(notificationData)) {

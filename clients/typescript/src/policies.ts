@@ -13,6 +13,7 @@ const DEFAULTS: Policies = {
   setRetention: 'anyone',
   startEncryption: 'anyone',
   setProfile: 'anyone',
+  linkPreviews: false,
 }
 /** No frame reports a new setting, so policies of this age are fetched again at the next change to the store. */
 const FRESH_MS = 15 * 60_000

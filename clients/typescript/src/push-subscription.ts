@@ -29,18 +29,26 @@ interface RegistrationList {
   applicationServerKey: string | null
 }
 
-/** @internal */
+/** Web Push for this device. See also `client.setBackground`. */
 export class PushSubscriber {
   /** Set once push was enabled through this client. */
   #enabled: { worker: PushWorker; user: string } | undefined
   #lastCall: Promise<unknown> = Promise.resolve()
 
+  /** @internal */
   constructor(private readonly rest: Pick<RestClient, 'call' | 'session'>) {}
 
+  /**
+   * Subscribes a `ServiceWorkerRegistration` with an active worker to Web Push, and registers it for
+   * this device. Call it again on each page load, which renews a subscription that has changed. Rejects
+   * with `push_denied` without the permission for notifications, and with `push_unavailable` if the
+   * browser has no working push service.
+   */
   enable(worker: PushWorker): Promise<void> {
     return this.#inOrder(() => this.#enable(worker))
   }
 
+  /** Unsubscribes, and removes this device's Web Push registration. */
   disable(worker: PushWorker): Promise<void> {
     return this.#inOrder(async () => {
       this.#enabled = undefined
@@ -50,6 +58,7 @@ export class PushSubscriber {
     })
   }
 
+  /** Returns whether the browser is subscribed and the cluster has a Web Push registration for this device. */
   isEnabled(worker: PushWorker): Promise<boolean> {
     return this.#inOrder(async () => {
       const subscription = await inBrowser(async () => worker.pushManager?.getSubscription())
@@ -59,7 +68,7 @@ export class PushSubscriber {
     })
   }
 
-  /** Registers the subscription for a new session of the same user, unless another tab has disabled push. */
+  /** @internal Registers the subscription for a new session of the same user, unless another tab has disabled push. */
   renew({ user }: Session): Promise<void> {
     return this.#inOrder(async () => {
       if (this.#enabled?.user !== user) return

@@ -113,7 +113,7 @@ export function useConversations({
     () =>
       (pinned ?? archived ?? unread ?? tag) === undefined
         ? client.conversations
-        : client.conversationList({ pinned, archived, unread, tag }),
+        : client.inbox.list({ pinned, archived, unread, tag }),
     [client, pinned, archived, unread, tag],
   )
   const snapshot = useObservable(list)

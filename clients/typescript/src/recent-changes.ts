@@ -3,7 +3,14 @@
 // Those for the conversation list are in memory, like its request. Those for the outbox are stored with it.
 
 import type { ConversationId } from './ids.js'
-import { mayChange, withChange, type Change, type Conversation, type Message } from './records.js'
+import {
+  mayChange,
+  withChange,
+  withPinChange,
+  type Change,
+  type Conversation,
+  type Message,
+} from './records.js'
 import type { Tables } from './tables.js'
 
 /** For all conversations together, in memory and again in the store. The oldest are dropped. */
@@ -29,13 +36,14 @@ export class RecentChanges {
     this.#changes = this.#changes.filter((change) => change.conversation !== id)
   }
 
-  /** Updates the last message of a listed conversation. `changes` stops before one that is missing or not about a message. */
+  /** Updates the pins and the last message of a listed conversation. `changes` stops before one that is missing or not about a message. */
   applyToListed(listed: Conversation): Conversation {
     let { changes, lastMessage } = listed
     for (const change of this.#of(listed.id)) {
       if (change.number <= changes || !('seq' in change.what)) continue
       if (change.number === changes + 1) changes = change.number
       lastMessage &&= replay(lastMessage, change)
+      listed = withPinChange(listed, change.what)
     }
     return { ...listed, changes, lastMessage }
   }

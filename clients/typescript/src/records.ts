@@ -9,6 +9,7 @@ import type { Capability } from './capabilities.js'
 import type { Problem } from './errors.js'
 import type { MediaInfo } from './files/uri.js'
 import { deriveConversationId, type ConversationId, type Peer } from './ids.js'
+import type { LinkPreview } from './link-preview.js'
 import type { Posting, Role } from './types.js'
 
 /** The application's own data: a JSON object. */
@@ -119,6 +120,9 @@ export function isControl(message: Message): boolean {
   return isHandshake(message) || isRelation(message)
 }
 
+/** The most messages that can be pinned in one conversation. */
+export const PINS_MAX = 50
+
 /** Larger files are not kept for offline use. */
 export const CACHED_FILE_BYTES_MAX = 4 << 20
 
@@ -165,12 +169,15 @@ export interface Message {
   thread?: number | undefined
   /** The number of replies in its thread when the cluster sent this copy. A timeline's `replyCounts` stays current. */
   replyCount?: number | undefined
-  /** The URIs of its attachments, for `download`. */
+  /** The URIs of its attachments, for `files.download`. */
   uris: string[]
   /** Describes the assets among `uris`. */
   attachments?: Attachment[] | undefined
   /** The mentioned users, sorted; absent for none. Nothing checks that those of an encrypted message are members. */
   mentions?: string[] | undefined
+  /** It mentions every member, as `@all` does. In an encrypted message, nothing checks that the sender may do that. */
+  mentionAll?: boolean | undefined
+  linkPreview?: LinkPreview | undefined
   /** Greater than 0 if it was edited. */
   edits: number
   deleted: boolean
@@ -221,7 +228,7 @@ export interface Conversation {
   title: string
   /** The group has no name, so `title` is its id. */
   unnamed?: boolean | undefined
-  /** Nobody is notified of joins in a channel, so its count is that of its last fetched entry or `getGroup`. */
+  /** Nobody is notified of joins in a channel, so its count is that of its last fetched entry or `groups.get`. */
   memberCount: number
   /** Who posts in a channel. It is unknown until the channel's entry or group has been fetched. */
   posting?: Posting | undefined
@@ -233,16 +240,16 @@ export interface Conversation {
   managed?: boolean | undefined
   /** The backend's labels on the group, by which a list can be filtered; absent for none. */
   tags?: string[] | undefined
-  /** The version of the group's picture, for `groupAvatar`; absent without one. */
+  /** The version of the group's picture, for `groups.avatar`; absent without one. */
   avatar?: string | undefined
   /** The ids of the members besides this user; only of a group of up to four. */
   otherMembers?: string[] | undefined
-  /** This user's role. In a group, it is unknown until `getGroup` is called or the role changes. */
+  /** This user's role. In a group, it is unknown until `groups.get` is called or the role changes. */
   role?: Role | undefined
   /** The seconds after which messages expire; absent if they are kept. */
   retention?: number | undefined
   custom?: CustomData | undefined
-  /** The first visible sequence number. Earlier messages expired or predate this user's joining. */
+  /** The first visible sequence number. Earlier messages expired, predate this user's joining, or were deleted by them. */
   first: number
   /** The highest known sequence number; 0 before the first message. */
   last: number
@@ -264,8 +271,25 @@ export interface Conversation {
   readByAll: number
   /** Messages that another member could not decrypt. */
   unreadable?: SeqRange[] | undefined
+  /** The text of the message that the user is writing on this device. `inbox.draft` also returns its files. */
   draft: string
+  /** The number of files in the draft; absent for none. */
+  draftFiles?: number | undefined
+  /** The `seq` of the message that the draft answers. */
+  draftReplyTo?: number | undefined
+  /** No message notifies the user. See also `notificationLevel`. */
   muted?: boolean | undefined
+  /** Only mentions notify the user. */
+  mentionsOnly?: boolean | undefined
+  /** The user has marked it as unread, and not read it since. */
+  markedUnread?: boolean | undefined
+  /** The user has deleted the messages up to this sequence number for themselves. */
+  clearedUpTo?: number | undefined
+  /** Nobody has written since the user deleted it for themselves, so lists leave it out. */
+  hidden?: boolean | undefined
+  /** The `seq` of each pinned message, ascending. `messages.pins` returns the messages. */
+  pins?: number[] | undefined
+  /** It is at the top of this user's list. */
   pinned?: boolean | undefined
   /** It stays archived when messages arrive. */
   archived?: boolean | undefined
@@ -273,20 +297,20 @@ export interface Conversation {
   left: boolean
   /** The conversation is end-to-end encrypted. */
   encrypted?: boolean
-  /** The user requested encryption: no more plaintext is sent, unless `cancelEncryption` is called. */
+  /** The user requested encryption: no more plaintext is sent, unless `encryption.cancel` is called. */
   encryptionRequested?: boolean
   /** How many requests for encryption were refused or cancelled on this device. */
   endedEncryptionRequests?: number
   /** The request waits, because no other member has a device that can decrypt. */
   encryptionStalled?: boolean
-  /** The cluster refused the request. Messages fail with this problem until `cancelEncryption` or `encrypt` is called. */
+  /** The cluster refused the request. Messages fail with this problem until `encryption.cancel` or `encryption.enable` is called. */
   encryptionRefused?: Problem | undefined
   /**
    * In a conversation with a verified user: the verified users whose identity has changed, and those of
    * them and this user who have an unapproved device here. While it is set, messages wait in the outbox.
    */
   pausedBy?: string[] | undefined
-  /** The unapproved devices of those users that this device has seen, here or elsewhere. Each stays until it is approved or `dismissWarnings` is called. */
+  /** The unapproved devices of those users that this device has seen, here or elsewhere. Each stays until it is approved or `encryption.dismissWarnings` is called. */
   unapprovedDevices?: UnapprovedDevice[] | undefined
   /** @internal The read cursor as the cluster last reported it. */
   acknowledgedRead?: number | undefined
@@ -332,7 +356,23 @@ export function isChannelHead(head: Head): head is ChannelHead {
 }
 
 /** What a user sets on an entry of their conversation list. */
-export type ListFlags = Record<'muted' | 'pinned' | 'archived', boolean>
+export type ListFlags = Record<'muted' | 'mentionsOnly' | 'pinned' | 'archived', boolean>
+
+/** Which messages of a conversation notify the user, and count in the unread total. */
+export type NotificationLevel = 'all' | 'mentions' | 'none'
+
+export function notificationLevel({ muted, mentionsOnly }: Conversation): NotificationLevel {
+  if (muted) return 'none'
+  return mentionsOnly ? 'mentions' : 'all'
+}
+
+/** Whether a message mentions `userId`, by name or with `mentionAll`. */
+export function mentionsUser(
+  { mentions, mentionAll }: Pick<Message, 'mentions' | 'mentionAll'>,
+  userId: string,
+): boolean {
+  return mentionAll === true || mentions?.includes(userId) === true
+}
 
 /** An own message that the cluster has not acknowledged. */
 export interface PendingMessage {
@@ -343,6 +383,8 @@ export interface PendingMessage {
   custom?: CustomData | undefined
   replyTo: number
   mentions?: string[] | undefined
+  mentionAll?: boolean | undefined
+  linkPreview?: LinkPreview | undefined
   thread?: number | undefined
   /** A file has its `uri` once it is uploaded. */
   files: (MediaInfo & { name: string; type: string; size: number; uri?: string | undefined })[]
@@ -364,6 +406,8 @@ export function toPending({
   thread,
   files,
   mentions,
+  mentionAll,
+  linkPreview,
   at,
   tried,
   failed,
@@ -380,6 +424,8 @@ export function toPending({
     status: failed ? 'failed' : tried ? 'sending' : 'queued',
     problem: failed,
     mentions,
+    mentionAll,
+    linkPreview,
     thread,
   }
 }
@@ -429,6 +475,8 @@ export interface OutgoingMessage {
   files: OutgoingFile[]
   at: number
   mentions?: string[] | undefined
+  mentionAll?: boolean | undefined
+  linkPreview?: LinkPreview | undefined
   thread?: number | undefined
   /** The cluster may have stored it, so retries must use the same id and order number. */
   tried: boolean
@@ -440,9 +488,9 @@ export interface OutgoingMessage {
   relation?: Relation | undefined
 }
 
-export type MessageOpKind = 'edit' | 'delete' | 'react'
+export type MessageOpKind = 'edit' | 'delete' | 'react' | 'pin' | 'unpin'
 
-/** A queued edit, deletion or reaction. */
+/** A queued edit, deletion, reaction or pin. */
 export interface MessageOp {
   id: string
   conversation: ConversationId
@@ -473,6 +521,7 @@ export interface Change {
       }
     | { kind: 'deleted'; seq: number }
     | { kind: 'reacted'; seq: number; text: string }
+    | { kind: 'pinned'; seq: number; pinned: boolean }
     | { kind: 'renamed'; name: string }
     | { kind: 'role'; member: string; role: number }
     | { kind: 'added'; members: string[] }
@@ -528,7 +577,7 @@ export function isUnread(
 
 /** @internal Returns how many of the messages mention `me`. */
 export function countMentions(messages: Message[], me: string): number {
-  return messages.filter(({ mentions }) => mentions?.includes(me)).length
+  return messages.filter((message) => mentionsUser(message, me)).length
 }
 
 /** Applies a received message to its conversation. Idempotent. */
@@ -545,9 +594,12 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     if (isControl(message)) {
       next.lastMessage = old.lastMessage
       if (old.read === message.seq - 1 && !isUndecrypted(message)) next.read = message.seq
-    } else if (isUnread(old, message, me)) {
-      next.unread += 1
-      next.mentions += countMentions([message], me)
+    } else {
+      if (old.hidden) next.hidden = false
+      if (isUnread(old, message, me)) {
+        next.unread += 1
+        next.mentions += countMentions([message], me)
+      }
     }
   } else if (message.seq === old.last && !isControl(message)) {
     next.lastMessage = message
@@ -563,6 +615,45 @@ export function withRead(old: Conversation, seq: number, passed = 0, mentioned =
   const unread = Math.max(0, Math.min(old.unread - (old.unreadCapped ? 0 : passed), old.last - seq))
   const mentions = Math.max(0, Math.min(old.mentions - mentioned, unread))
   return { ...old, read: seq, unread, mentions, unreadCapped: undefined }
+}
+
+/** @internal Hides the messages up to `seq`, which the user has deleted for themselves. Idempotent. */
+export function withCleared(old: Conversation, seq: number): Conversation {
+  const last = Math.max(old.last, seq)
+  const unread = Math.min(old.unread, last - seq)
+  return {
+    ...old,
+    last,
+    unread,
+    clearedUpTo: Math.max(old.clearedUpTo ?? 0, seq),
+    first: Math.max(old.first, seq + 1),
+    // Handshakes after `seq` keep it hidden, which only its entry says.
+    hidden: last === seq || (old.hidden && old.clearedUpTo === seq),
+    lastMessage: (old.lastMessage?.seq ?? 0) > seq ? old.lastMessage : undefined,
+    mentions: Math.min(old.mentions, unread),
+    unreadCapped: unread < old.unread ? undefined : old.unreadCapped,
+    pins: old.pins?.filter((pin) => pin > seq),
+  }
+}
+
+/** @internal Applies a change to the pins of a conversation. Deleting a message unpins it. Idempotent. */
+export function withPinChange(old: Conversation, what: Change['what']): Conversation {
+  if (what.kind !== 'pinned' && what.kind !== 'deleted') return old
+  const { pins = [] } = old
+  const isPinned = what.kind === 'pinned' && what.pinned && what.seq >= old.first
+  if (isPinned === pins.includes(what.seq)) return old
+  const others = pins.filter((seq) => seq !== what.seq)
+  return {
+    ...old,
+    pins: isPinned ? [...others, what.seq].sort((a, b) => a - b).slice(-PINS_MAX) : others,
+  }
+}
+
+/** @internal Applies this user's queued pins optimistically. */
+export function withPendingPins(old: Conversation, ops: MessageOp[]): Conversation {
+  return ops
+    .filter(({ conversation }) => conversation === old.id)
+    .reduce((row, op) => withPinChange(row, expectedChange(op)), old)
 }
 
 /** Derives `canPost` from the fields that it depends on. */
@@ -677,6 +768,11 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     memberCount: listed.memberCount,
     custom: listed.custom,
     muted: listed.muted,
+    mentionsOnly: listed.mentionsOnly,
+    markedUnread: listed.markedUnread,
+    clearedUpTo: listed.clearedUpTo ?? old.clearedUpTo,
+    hidden: listed.last < old.last ? old.hidden : listed.hidden,
+    pins: listed.pins,
     left: false,
     listed: true,
     pinned: listed.pinned,
@@ -694,7 +790,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read),
     unread,
-    mentions: Math.min(unread, mergedMentions(old, listed)),
+    // A capped count of messages ends sooner than the search for mentions.
+    mentions: Math.min(listed.unreadCapped ? Infinity : unread, mergedMentions(old, listed)),
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll),
     readByAll: Math.max(old.readByAll, listed.readByAll),
     unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
@@ -783,6 +880,7 @@ export function resetConversation(old: Conversation): Conversation {
     pausedBy,
     unapprovedDevices,
     capabilities: old.capabilities,
+    ...(old.draftFiles && { draftFiles: old.draftFiles }),
     ...(old.endedEncryptionRequests && { endedEncryptionRequests: old.endedEncryptionRequests }),
     ...(wasEncrypted(old) && {
       beforeRewrite: {
@@ -816,12 +914,7 @@ export function withPendingOps(old: Message, ops: MessageOp[], me: string): Mess
   return ops
     .filter((op) => op.conversation === old.conversation && op.seq === old.seq)
     .reduce((message, op) => {
-      const what: Change['what'] =
-        op.kind === 'edit'
-          ? { kind: 'edited', seq: old.seq, text: op.text }
-          : op.kind === 'delete'
-            ? { kind: 'deleted', seq: old.seq }
-            : { kind: 'reacted', seq: old.seq, text: op.text }
+      const what = expectedChange(op)
       return withChange(message, {
         conversation: old.conversation,
         number: 0,
@@ -833,10 +926,18 @@ export function withPendingOps(old: Message, ops: MessageOp[], me: string): Mess
     }, old)
 }
 
+/** Returns the change that an operation will cause. */
+function expectedChange({ kind, seq, text }: MessageOp): Change['what'] {
+  if (kind === 'edit') return { kind: 'edited', seq, text }
+  if (kind === 'delete') return { kind: 'deleted', seq }
+  if (kind === 'react') return { kind: 'reacted', seq, text }
+  return { kind: 'pinned', seq, pinned: kind === 'pin' }
+}
+
 /** Applies a change to a message. Returns `old` if the change does not affect it. */
 export function withChange(old: Message, change: Change): Message {
   const { what } = change
-  if (!('seq' in what) || what.seq !== old.seq) return old
+  if (!('seq' in what) || what.seq !== old.seq || what.kind === 'pinned') return old
   const byAdmin =
     what.kind === 'deleted' && change.by !== old.sender && !old.deletedBy
       ? { deletedBy: change.by }
@@ -863,6 +964,8 @@ export function withChange(old: Message, change: Change): Message {
       uris: [],
       attachments: undefined,
       mentions: undefined,
+      mentionAll: undefined,
+      linkPreview: undefined,
       reactions: [],
       deleted: true,
     }
@@ -907,6 +1010,8 @@ export function toStoredMessage(
     ...(sent.sealed ? { encryption: 'opened' as const } : {}),
     chain: '',
     ...(sent.mentions && { mentions: sent.mentions }),
+    ...(sent.mentionAll && { mentionAll: true }),
+    ...(sent.linkPreview && { linkPreview: sent.linkPreview }),
     ...(sent.relation && { relation: sent.relation }),
   }
 }

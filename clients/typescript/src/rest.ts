@@ -37,6 +37,7 @@ import { BackupApi } from './backup/api.js'
 import { identityEntryId } from './backup/queue.js'
 import type { ByteSource } from './keys/file.js'
 import type { DeviceListing, KeyResponse, KeyRequest, PublishedPackage } from './keys/requests.js'
+import type { LinkPreview } from './link-preview.js'
 import { filterQuery } from './list/keys.js'
 import { LIST_PAGE_SIZE } from './list/state.js'
 import { sanitizeMentions } from './mentions.js'
@@ -44,11 +45,13 @@ import type { Network } from './network.js'
 import type { ProfileRow } from './profiles/store.js'
 import {
   newConversation,
+  PINS_MAX,
   toAttachments,
   withOwnPeer,
   type Conversation,
   type CustomData,
   type Message,
+  type NotificationLevel,
   type SeqRange,
 } from './records.js'
 import type { Session, Store } from './store.js'
@@ -440,15 +443,19 @@ export class RestClient {
     query: string,
     me: string,
     before = '',
+    conversation?: ConversationId,
   ): Promise<{
     messages: Message[]
     next: string | null
     unavailable: string[]
     isIndexing: boolean
   }> {
-    const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}${before && `&before=${encodeURIComponent(before)}`}`
+    const scope = conversation
+      ? `/v1/conversations/${pathSegment('conversation', conversation)}`
+      : '/v1'
+    const path = `${scope}/search?limit=50&q=${encodeURIComponent(query)}${before && `&before=${encodeURIComponent(before)}`}`
     return this.#get(path, (page: SearchPage) => ({
-      messages: toMessages(page, me),
+      messages: toMessages(page, me, conversation),
       next: typeof page.next_before === 'string' ? page.next_before : null,
       unavailable: page.unavailable?.map(boundId) ?? [],
       isIndexing: page.incomplete,
@@ -935,6 +942,8 @@ interface JsonMessage {
   custom?: CustomData
   system?: boolean
   mentions?: string[]
+  mentionAll?: boolean
+  linkPreview?: LinkPreview
   attachments?: { uri: string; name: string; type: string; size: number }[]
   reactions?: { userId: string; reaction: string }[]
   delivered: boolean
@@ -952,6 +961,11 @@ interface JsonConversation {
   posting?: Conversation['posting']
   custom?: CustomData
   muted?: boolean
+  notifications?: NotificationLevel
+  markedUnread?: boolean
+  clearedUpTo?: number
+  hidden?: boolean
+  pins?: number[]
   encrypted?: boolean
   lastSequence: number
   lastChange: number
@@ -977,6 +991,7 @@ interface MessagePage {
 }
 interface ListPage {
   conversations: JsonConversation[]
+  hidden?: JsonConversation[]
   removed?: string[]
   unavailable?: { conversationId: string }[]
   incomplete?: boolean
@@ -1008,6 +1023,8 @@ function toMessage(from: JsonMessage, me: string, expected = from.conversationId
       custom: from.custom,
       system: from.system,
       mentions: sanitizeMentions(from.mentions),
+      ...(from.mentionAll && !from.sealed && { mentionAll: true }),
+      ...(from.linkPreview && !from.sealed && { linkPreview: from.linkPreview }),
       thread: Number(from.threadId?.split('-')[1]) || undefined,
       replyCount: from.replyCount,
       replyTo: Number(from.replyTo?.split('-')[1] ?? 0),
@@ -1065,7 +1082,10 @@ function toMessages({ messages }: MessagePage, me: string, expected?: Conversati
 }
 
 function toListResponse(page: ListPage, me: string, fetchedAt: number): ListResponse {
-  const entries = page.conversations.slice(0, LIST_PAGE_MAX)
+  const hidden = page.hidden?.slice(0, LIST_PAGE_MAX) ?? []
+  const entries = [...page.conversations.slice(0, LIST_PAGE_MAX), ...hidden]
+  // The cluster lists a hidden conversation as removed too, for clients that know nothing else.
+  const hasLeft = (id: string) => !hidden.some(({ conversationId }) => conversationId === id)
   const profiles = new Map<string, ProfileRow>()
   for (const entry of entries) {
     for (const user of entry.profiles?.slice(0, ENTRY_PROFILES_MAX) ?? []) {
@@ -1076,7 +1096,7 @@ function toListResponse(page: ListPage, me: string, fetchedAt: number): ListResp
   return {
     entries: entries.map((entry) => toConversation(entry, me)),
     profiles: [...profiles.values()],
-    removed: page.removed?.slice(0, LIST_IDS_MAX).map(checkConversationId) ?? [],
+    removed: page.removed?.slice(0, LIST_IDS_MAX).filter(hasLeft).map(checkConversationId) ?? [],
     unavailable:
       page.unavailable
         ?.slice(0, LIST_IDS_MAX)
@@ -1105,6 +1125,11 @@ function toConversation(entry: JsonConversation, me: string): Conversation {
     memberCount: boundCount(entry.memberCount ?? 2),
     custom: entry.custom,
     muted: entry.muted,
+    mentionsOnly: entry.notifications === 'mentions' || undefined,
+    markedUnread: entry.markedUnread || undefined,
+    clearedUpTo: entry.clearedUpTo === undefined ? undefined : boundCount(entry.clearedUpTo),
+    hidden: entry.hidden,
+    pins: entry.pins?.slice(-PINS_MAX).map((seq) => boundCount(seq)),
     last: boundCount(entry.lastSequence),
     retention:
       boundCount(
@@ -1115,7 +1140,7 @@ function toConversation(entry: JsonConversation, me: string): Conversation {
     read: boundCount(entry.read),
     unread: boundCount(entry.unread),
     mentions: boundCount(entry.mentions),
-    first: boundCount(entry.expiredUpTo) + 1,
+    first: Math.max(boundCount(entry.expiredUpTo), boundCount(entry.clearedUpTo)) + 1,
     deliveredToAll: own?.delivered ? boundCount(own.sequence) : 0,
     readByAll: own?.read ? boundCount(own.sequence) : 0,
     encrypted: entry.encrypted ?? false,

@@ -31,7 +31,7 @@ export async function search(
   rest: Pick<RestClient, 'search'>,
   me: string,
   query: string,
-  { deviceOnly, signal, after }: SearchOptions,
+  { conversation, deviceOnly, signal, after }: SearchOptions,
 ): Promise<SearchResult> {
   const matches =
     typeof query === 'string' && [...query].length <= QUERY_CHARS_MAX
@@ -75,13 +75,16 @@ export async function search(
     }
   }
 
-  const stored = await store.conversations()
+  const stored = await (conversation
+    ? store.someConversations([conversation])
+    : store.conversations())
   const rows = stored.filter((row) => !row.left).sort((a, b) => b.at - a.at)
   // After a rewritten history, only the request shows that a conversation was encrypted.
   const isEncrypted = (row: Conversation) => row.encrypted || row.encryptionRequested
   const plain = rows.filter((row) => !isEncrypted(row))
   // The cluster would learn the words, and have nothing to search. Only the whole list can show that.
-  const isWholeList = cursorOf(await store.listState(), {}).after === null
+  const isWholeList =
+    conversation !== undefined || cursorOf(await store.listState(), {}).after === null
   if (!deviceOnly && isWholeList && rows.length > 0 && plain.length === 0) {
     await scan(rows)
     return { ...page(), server: 'complete' }
@@ -93,7 +96,7 @@ export async function search(
   const before = after?.before ?? ''
   const request = deviceOnly
     ? undefined
-    : rest.search(query, me, before).catch((error: unknown) => {
+    : rest.search(query, me, before, conversation).catch((error: unknown) => {
         if (error instanceof SynodError) return error
         throw error
       })

@@ -22,7 +22,15 @@ import {
   type EncryptionRequest,
 } from './keys/store.js'
 import { convertOldKeys } from './keys/version-0.2.js'
-import { EXPIRING, UNCONFIRMED } from './list/keys.js'
+import {
+  completeEdit,
+  deleteUpTo,
+  queueEdit,
+  readEdits,
+  withQueuedEdits,
+  type EntryEdit,
+} from './list/edits.js'
+import { ENCRYPTED_MENTIONS, EXPIRING, UNCONFIRMED } from './list/keys.js'
 import { cursorOf, isCurrent, isKnown, isLoaded, type ListState } from './list/state.js'
 import {
   applyLeft,
@@ -64,17 +72,20 @@ import {
   renumber,
   resetConversation,
   withChange,
+  withCleared,
   withHead,
   withKind,
   withListed,
   withMessage,
   withOwnPeer,
+  withPendingPins,
+  withPinChange,
   withRead,
   type Change,
   type Head,
-  type ListFlags,
   type Conversation,
   type Message,
+  type OutgoingFile,
   type OutgoingMessage,
   type Upload,
   type MessageOp,
@@ -88,6 +99,7 @@ import {
   between,
   cacheKey,
   CHUNK_ROWS,
+  draftKey,
   messageChunk,
   numbered,
   openTables,
@@ -285,9 +297,19 @@ export class Store {
     return this.#run('read', body)
   }
 
-  /** Returns the total that the cluster last reported. */
+  /** Returns the total that the cluster last reported, plus the mentions in ciphertext, which it cannot count. */
   unreadTotal(): Promise<UnreadTotal | undefined> {
-    return this.#run('read', (tx) => tx.meta.get('unreadTotal'))
+    return this.#readIndex(async (tx) => {
+      const total = await tx.meta.get('unreadTotal')
+      if (!total) return undefined
+      const rows = await readIndexed(tx, [ENCRYPTED_MENTIONS])
+      return {
+        ...total,
+        messages: rows.reduce((sum, { mentions }) => sum + mentions, total.messages),
+        conversations:
+          total.conversations + rows.filter(({ markedUnread }) => !markedUnread).length,
+      }
+    })
   }
   saveUnreadTotal(me: string, total: UnreadTotal, isStale: () => boolean): Promise<void> {
     return this.#run('write', async (tx) => {
@@ -365,6 +387,26 @@ export class Store {
         outbox,
         ...entryStatus(list, id, row),
       }
+    })
+  }
+
+  /** Reads the newest `limit` pinned messages, newest first. `message` is undefined if it is not stored. */
+  pins(id: ConversationId, limit: number) {
+    return this.#run('read', async (tx) => {
+      const [row, outbox, list] = await Promise.all([
+        tx.conversations.get(id),
+        readOutbox(tx),
+        readState(tx),
+      ])
+      const seqs = (row && withPendingPins(row, outbox.ops).pins) ?? []
+      const visible = seqs.filter((seq) => seq >= row!.first && !row!.left)
+      const pins = await Promise.all(
+        visible
+          .toReversed()
+          .slice(0, limit)
+          .map(async (seq) => ({ seq, message: await tx.messages.get(numbered(id, seq)) })),
+      )
+      return { pins, count: visible.length, outbox, ...entryStatus(list, id, row) }
     })
   }
 
@@ -477,9 +519,11 @@ export class Store {
       await tx.conversations.put({
         ...row,
         nextOrder: row.nextOrder + 1,
-        draft: keepDraft ? row.draft : '',
         at: Math.max(row.at, draft.at),
+        ...(!keepDraft && { draft: '', draftFiles: undefined, draftReplyTo: undefined }),
+        ...(row.hidden && { hidden: false }),
       })
+      if (!keepDraft && row.draftFiles) await tx.meta.delete(draftKey(row.id))
     })
   }
 
@@ -491,7 +535,8 @@ export class Store {
         tx.messages.get(numbered(op.conversation, op.seq)),
       ])
       const isEncrypted = row?.encrypted || row?.encryptionRequested || target?.encryption
-      if (row && isEncrypted && op.kind !== 'delete') await enqueueRelation(tx, row, op)
+      if (row && isEncrypted && (op.kind === 'edit' || op.kind === 'react'))
+        await enqueueRelation(tx, row, op)
       else await tx.operations.put({ ...op, place: await nextPosition(tx) })
     })
   }
@@ -558,12 +603,23 @@ export class Store {
   /** @internal Records what this device did to a conversation, ahead of the cluster's list. */
   update(
     id: ConversationId,
-    fields: Pick<
-      Partial<Conversation>,
-      keyof ListFlags | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'
-    >,
+    fields: Pick<Partial<Conversation>, 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'>,
   ): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
+  }
+
+  /** Applies an edit of a list entry, and queues it for the cluster. Durable on return. */
+  queueEdit(edit: EntryEdit): Promise<void> {
+    return this.#run('durable', (tx) => queueEdit(tx, edit))
+  }
+  entryEdits(): Promise<EntryEdit[]> {
+    return this.#run('read', readEdits)
+  }
+  completeEdit(id: string, problem: Problem | undefined): Promise<StoreUpdate[]> {
+    return this.#run('write', async (tx) => {
+      await completeEdit(tx, id, problem)
+      return tx.updates
+    })
   }
 
   /** Records a group that this device created, ahead of the cluster's list. */
@@ -613,10 +669,42 @@ export class Store {
     })
   }
 
-  saveDraft(id: ConversationId, peer: Peer, draft: string): Promise<void> {
+  /** Replaces those parts of a draft that are given. */
+  saveDraft(
+    id: ConversationId,
+    peer: Peer,
+    {
+      text,
+      replyTo,
+      files,
+    }: {
+      text?: string | undefined
+      replyTo?: number | undefined
+      files?: OutgoingFile[] | undefined
+    },
+  ): Promise<void> {
     return this.#run('write', async (tx) => {
-      const row = (await tx.conversations.get(id)) ?? newConversation(id, peer)
-      if (row.draft !== draft) await tx.conversations.put({ ...row, draft })
+      const old = (await tx.conversations.get(id)) ?? newConversation(id, peer)
+      if (files?.length) await tx.meta.put(draftKey(id), files)
+      else if (files && old.draftFiles) await tx.meta.delete(draftKey(id))
+      const row = {
+        ...old,
+        draft: text ?? old.draft,
+        draftReplyTo: (replyTo ?? old.draftReplyTo) || undefined,
+        draftFiles: (files?.length ?? old.draftFiles) || undefined,
+      }
+      const fields = ['draft', 'draftReplyTo', 'draftFiles'] as const
+      if (fields.some((field) => row[field] !== old[field])) await tx.conversations.put(row)
+    })
+  }
+
+  draft(id: ConversationId): Promise<{ text: string; replyTo: number; files: OutgoingFile[] }> {
+    return this.#run('read', async (tx) => {
+      const [row, files = []] = await Promise.all([
+        tx.conversations.get(id),
+        tx.meta.get(draftKey(id)),
+      ])
+      return { text: row?.draft ?? '', replyTo: row?.draftReplyTo ?? 0, files }
     })
   }
 
@@ -794,7 +882,16 @@ async function applyRecord(
       for (const head of entry.heads) await applyHead(tx, head, entry.at)
       return
     case 'listFlags':
-      return updateConversation(tx, entry.conversation, (old) => ({ ...old, ...entry.flags }))
+    case 'entryChanged':
+      return applyEntryFrame(tx, entry)
+    case 'unmark':
+      if (!(await tx.conversations.get(entry.conversation))?.markedUnread) return
+      return queueEdit(tx, {
+        id: generateId(),
+        conversation: entry.conversation,
+        kind: 'markedUnread',
+        value: false,
+      })
     case 'stored':
       return applyStored(tx, entry, me, rewritten)
     case 'tried':
@@ -822,6 +919,23 @@ async function applyRecord(
     case 'status':
       return applyStatus(tx, entry)
   }
+}
+
+/** Applies what the user has done to their entry, on any device. */
+async function applyEntryFrame(
+  tx: Tables,
+  entry: Extract<StoreRecord, { type: 'listFlags' | 'entryChanged' }>,
+): Promise<void> {
+  let row = await tx.conversations.get(entry.conversation)
+  if (!row) return
+  if (entry.type === 'listFlags') row = { ...row, ...entry.flags }
+  else {
+    const { markedUnread, clearedUpTo = -1 } = entry
+    if (clearedUpTo > (row.clearedUpTo ?? -1)) await deleteUpTo(tx, row.id, clearedUpTo)
+    if (clearedUpTo >= (row.clearedUpTo ?? 0)) row = withCleared(row, clearedUpTo)
+    row = { ...row, markedUnread }
+  }
+  await tx.conversations.put(await withQueuedEdits(tx, row))
 }
 
 /**
@@ -1004,6 +1118,9 @@ async function applyMessages(
       while (messages[end]?.conversation === id) end += 1
       await preloadFor(tx, id, messages.slice(at, end))
     }
+    // An encrypted conversation delivers even what the user has deleted, since the keys need every message.
+    if (message.seq <= ((rows.get(id) ?? (await tx.conversations.get(id)))?.clearedUpTo ?? 0))
+      continue
     let received = withOwnPeer(message, me)
     const copy = await tx.messages.get(numbered(id, message.seq))
     if (hasDiverged(copy, message)) {
@@ -1087,10 +1204,20 @@ async function applyChange(
   recent: RecentChanges,
 ): Promise<void> {
   const { conversation, what } = change
-  const row = await tx.conversations.get(conversation)
-  if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
+  const before = await tx.conversations.get(conversation)
+  if (before && change.number <= before.changes) return // Redelivered after a late confirmation.
   recent.add(change)
-  if ('seq' in what) {
+  // An entry that reflects the change has the resulting pins.
+  const row =
+    before && change.number > (before.listedChanges ?? 0) ? withPinChange(before, what) : before
+  if (row && row !== before) await tx.conversations.put(row)
+  if (what.kind === 'pinned') {
+    if (row)
+      tx.updates.push({
+        type: 'conversation',
+        event: { type: 'changed', conversation: row, change },
+      })
+  } else if ('seq' in what) {
     const old = await tx.messages.get(numbered(conversation, what.seq))
     if (old && !mayChange(change, old)) return advanceChanges(tx, change)
     if (!old) await keepEarlyChange(tx, change)

@@ -263,7 +263,7 @@ class Replay {
         await this.client.enqueue(TEAM, first, { messageId: first })
         break
       case 'read':
-        this.client.markRead({ conversation: ID, seq: Number(first) })
+        this.client.inbox.markRead({ conversation: ID, seq: Number(first) })
         break
       case 'load-older':
         void this.#timeline.loadOlder()

@@ -17,6 +17,7 @@ import {
 import type { OldKeys } from './keys/version-0.2.js'
 import { indexKeys, type IndexEntry } from './list/keys.js'
 import type { ListState } from './list/state.js'
+import type { EntryEdit } from './list/edits.js'
 import type { ProfileRow } from './profiles/store.js'
 import {
   wasEncrypted,
@@ -24,6 +25,7 @@ import {
   type Conversation,
   type Message,
   type MessageOp,
+  type OutgoingFile,
   type OutgoingMessage,
   type Signer,
 } from './records.js'
@@ -114,6 +116,10 @@ interface Meta extends MetaLists {
   encryptedScan: string | null
   unreadTotal: UnreadTotal
   policies: Policies
+  /** The edits of list entries that the cluster has yet to store, oldest first. */
+  entryEdits: EntryEdit[]
+  /** The files of a conversation's draft. They are not in its row, which is read often. */
+  [key: `draft/${ConversationId}`]: OutgoingFile[]
   /** Changes whose message is not stored, and may be one in the outbox. */
   earlyChanges: Change[]
   backup: BackupState
@@ -144,6 +150,10 @@ export function numbered(id: string, number: number): string {
 /** The keys from `from` up to, but not including, `to`. */
 export function between(id: string, from: number, to: number): KeyRange {
   return { from: numbered(id, from), to: numbered(id, to) }
+}
+
+export function draftKey(id: ConversationId): `draft/${ConversationId}` {
+  return `draft/${id}`
 }
 
 export function keyOf({ conversation, seq }: Position): string {

@@ -17,6 +17,7 @@ import {
   splitAtGaps,
   toPending,
   withPendingOps,
+  withPendingPins,
   type Conversation,
   type Message,
 } from './records.js'
@@ -64,6 +65,9 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   )
   /** Until the conversation's entry has arrived, a device does not know what the user has read. */
   let isPositionKnown = false
+  let isEntryCurrent = false
+  /** A mark that another device sets later must stay, although this timeline is still on a screen. */
+  let wasSeenUnmarked = false
   /** Whether the window moves to the read position: `always` until the caller moves it, then only while it follows new messages. */
   let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
 
@@ -197,6 +201,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     if (wanted !== window) return undefined
     const before = conversation.left ? 0 : pageToFetch(conversation, found, limitFor(row), until)
     isPositionKnown = isKnown
+    isEntryCurrent = isCurrent
     if (isPositionKnown) {
       position.update(conversation, found, me)
       if (moveToUnread(conversation, limitFor(row), before === 0)) return read(scans)
@@ -216,8 +221,8 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     const isStored = (sender: string, messageId: string) =>
       messages.some((message) => message.messageId === messageId && message.sender === sender)
     return {
-      conversation,
-      changes,
+      conversation: withPendingPins(conversation, ops),
+      changes: changes.filter(({ after }) => after >= (conversation.clearedUpTo ?? 0)),
       hasNewer,
       loading: before > 0 || !mayScan || !isKnown,
       typing: source.activity.typing(id),
@@ -274,14 +279,17 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       return load()
     },
     markRead() {
-      const { id, read, last } = getSnapshot().conversation
-      if (last > read && stored.at(-1)?.seq === last)
-        source.request({ kind: 'read', conversation: id, seq: last })
+      const { id, read, last, markedUnread } = getSnapshot().conversation
+      const seq = stored.at(-1)?.seq === last ? last : read
+      if (seq > read || markedUnread) source.request({ kind: 'read', conversation: id, seq })
     },
     markSeen(first, last) {
       const me = source.userId
-      if (me && isPositionKnown)
-        position.markSeen(getSnapshot().conversation, stored, me, first, last)
+      const { conversation } = getSnapshot()
+      if (me && isPositionKnown) position.markSeen(conversation, stored, me, first, last)
+      if (!conversation.markedUnread) wasSeenUnmarked ||= isEntryCurrent
+      else if (!wasSeenUnmarked)
+        source.request({ kind: 'read', conversation: conversation.id, seq: conversation.read })
       return position.seq
     },
   }

@@ -5,6 +5,7 @@ import type { Capability } from './capabilities.js'
 import type { Problem, SynodError } from './errors.js'
 import type { FileToSend } from './files/uri.js'
 import type { ConversationId } from './ids.js'
+import type { LinkPreview } from './link-preview.js'
 import type {
   Change,
   Conversation,
@@ -75,20 +76,44 @@ export interface SendOptions {
   thread?: number | undefined
   /** Attachments. They are uploaded first, and an interrupted upload resumes. See also `describeFile`. */
   files?: (File | FileToSend)[]
-  /** Up to 64 user ids. By convention the text has `@<user id>` for each. `updateMessage` changes them. */
+  /** Up to 64 user ids. By convention the text has `@<user id>` for each. `messages.update` changes them. */
   mentions?: string[]
+  /** Mentions every member of a group or channel. By convention the text has `@all`. Needs the capability `mention_all`. */
+  mentionAll?: boolean | undefined
+  /** Describes a page that the text links to. `messages.previewLink` makes one. */
+  linkPreview?: LinkPreview | undefined
   /** Defaults to a random id. The cluster stores one message for each device and id. */
   messageId?: string
 }
 
-/** What `updateMessage` replaces. An absent field is kept, and null removes one. */
+/** The message that the user is writing in a conversation. It stays on this device. */
+export interface Draft {
+  text: string
+  /** The `seq` of the message that it answers; 0 for none. */
+  replyTo: number
+  files: FileToSend[]
+}
+
+/** The pinned messages of a conversation. */
+export interface PinnedMessages {
+  /** Newest first, with this user's queued pins applied. Those that are still being fetched are missing. */
+  messages: Message[]
+  /** The number of pinned messages, including those beyond the view's `limit`. */
+  count: number
+  loading: boolean
+}
+
+/** What `messages.update` replaces. An absent field is kept, and null removes one. */
 export interface MessageUpdate {
   text?: string
   custom?: CustomData | null
   mentions?: string[] | null
 }
 
-/** The unread messages of the conversations that are not muted. If `capped`, there may be more. */
+/**
+ * The unread messages that notify the user: none of a muted conversation, and only the mentions at the level
+ * `mentions`. `conversations` also counts those that are marked as unread. If `capped`, there may be more.
+ */
 export interface UnreadTotal {
   messages: number
   conversations: number
@@ -139,6 +164,7 @@ export interface ConnectionState {
 export interface ConversationFilter {
   pinned?: boolean | undefined
   archived?: boolean | undefined
+  /** It has unread messages, or is marked as unread. */
   unread?: boolean | undefined
   /** Only the groups on which the application's backend has put this tag. */
   tag?: string | undefined
@@ -163,6 +189,8 @@ export interface Policies {
   startEncryption: 'anyone' | 'nobody'
   /** Who sets a user's display name and avatar. */
   setProfile: 'anyone' | 'backend'
+  /** Whether the cluster makes link previews, for `messages.previewLink`. */
+  linkPreviews: boolean
 }
 
 export interface PolicySnapshot extends Policies {
@@ -249,7 +277,7 @@ export interface Timeline extends Loadable<TimelineSnapshot> {
   loadNewer(this: void): Promise<TimelineSnapshot>
   /** Moves the window to a message, or without `seq` to the end. Resolves like `load`. */
   jumpTo(this: void, seq?: number): Promise<TimelineSnapshot>
-  /** Marks the conversation as read if the window has its newest message. */
+  /** Marks the conversation as read if the window has its newest message. Like `markSeen`, it also removes `markedUnread`. */
   markRead(this: void): void
   /**
    * Marks the messages from `first` to `last` as read. It does nothing while an earlier message is
@@ -333,7 +361,7 @@ export interface ClientEvents {
   presence: Presence
   /** All other members have received, and have read, the messages up to these sequence numbers, but not read `unreadable`. Never in a channel. */
   receipt: { conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
-  /** `changed` comes with the `change`. `left` also means a removal or a deleted group. */
+  /** `changed` comes with the `change`, which may be a pin. `left` also means a removal or a deleted group. */
   conversation: { type: 'added' | 'changed' | 'left'; conversation: Conversation; change?: Change }
   progress: UploadProgress
   connection: ConnectionState
@@ -344,6 +372,8 @@ export interface ClientEvents {
 }
 
 export interface SearchOptions {
+  /** Searches only this conversation. If it is encrypted, the cluster does not learn the query. */
+  conversation?: ConversationId | undefined
   /** Searches only the stored messages, so that the cluster does not learn the query. */
   deviceOnly?: boolean
   /** Stops the search on the device, which then rejects with the signal's reason. */

@@ -21,6 +21,7 @@ import type { Problem } from './errors.js'
 import './utf8.js'
 import * as pb from './generated/frames_pb.js'
 import { checkDerivedId, fromHex, toHex, type ConversationId } from './ids.js'
+import { decodeImage, encodeImage, type LinkPreview } from './link-preview.js'
 import { sanitizeMentions } from './mentions.js'
 import {
   assetId,
@@ -91,6 +92,13 @@ export type ServerFrame =
   | { type: 'caughtUp' }
   | { type: 'heads'; heads: (Head | ChannelHead)[] }
   | { type: 'listFlags'; conversation: ConversationId; flags: ListFlags }
+  /** `clearedUpTo` is absent if the user has never deleted the conversation for themselves. */
+  | {
+      type: 'entryChanged'
+      conversation: ConversationId
+      markedUnread: boolean
+      clearedUpTo: number | undefined
+    }
   /** The node may have dropped news of the conversation list. */
   | { type: 'listChanged' }
   | {
@@ -243,6 +251,11 @@ function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.Messa
       size: BigInt(size),
     })),
     mentions: message.mentions ?? [],
+    mentionAll: message.mentionAll,
+    linkPreview: message.linkPreview && {
+      ...message.linkPreview,
+      image: decodeImage(message.linkPreview.image)?.bytes,
+    },
     relation: message.relation && {
       ...message.relation,
       kind: RELATION_KINDS[message.relation.kind],
@@ -311,15 +324,36 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
   }))
 }
 
+/** Returns the fields of a body that most messages lack. */
+function optionalContent(body: pb.MessageBody | undefined): {
+  mentionAll?: true
+  linkPreview?: LinkPreview
+} {
+  const { mentionAll, linkPreview } = body ?? {}
+  return {
+    ...(mentionAll && { mentionAll }),
+    ...(linkPreview && { linkPreview: { ...linkPreview, image: encodeImage(linkPreview.image) } }),
+  }
+}
+
 /** @internal Ignores `system`, which the cluster cannot check inside a ciphertext. */
 export function decodeBody(
   bytes: Uint8Array,
 ): Pick<
   Message,
-  'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'mentions' | 'relation'
+  | 'text'
+  | 'custom'
+  | 'uris'
+  | 'attachments'
+  | 'replyTo'
+  | 'thread'
+  | 'mentions'
+  | 'mentionAll'
+  | 'linkPreview'
+  | 'relation'
 > {
-  const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } =
-    fromBinary(pb.MessageBodySchema, bytes)
+  const body = fromBinary(pb.MessageBodySchema, bytes)
+  const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } = body
   if (relation)
     return { text: boundText(text), uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
   return boundContent({
@@ -330,6 +364,7 @@ export function decodeBody(
     replyTo: Number(replyTo),
     mentions: sanitizeMentions(mentions),
     thread: Number(thread) || undefined,
+    ...optionalContent(body),
   })
 }
 
@@ -338,13 +373,16 @@ function toProtoChange(
   op: MessageOp,
 ): MessageInitShape<typeof pb.ChangeMessageSchema> {
   const { kind, text } = op
-  return {
+  const target = {
     tag,
     conversation: fromHex(op.conversation),
     seq: BigInt(op.seq),
     changeId: op.id,
-    op: kind === 'delete' ? { case: 'delete', value: {} } : { case: kind, value: text },
   }
+  if (kind === 'delete') return { ...target, op: { case: 'delete', value: {} } }
+  if (kind === 'pin' || kind === 'unpin')
+    return { ...target, op: { case: 'pin', value: kind === 'pin' } }
+  return { ...target, op: { case: kind, value: text } }
 }
 
 /** An empty message has two bytes, and takes a kilobyte once it is decoded. So they are counted first. */
@@ -397,12 +435,21 @@ export function decode(bytes: Uint8Array): ServerFrame {
     case 'heads':
       return { type: 'heads', heads: frame.value.heads.map(decodeHead) }
     case 'listChanged': {
-      const { conversation, pinned, archived, muted } = frame.value
+      const { conversation, pinned, archived, muted, mentionsOnly } = frame.value
       if (conversation.length === 0) return { type: 'listChanged' }
       return {
         type: 'listFlags',
         conversation: checkConversationId(toHex(conversation)),
-        flags: { pinned, archived, muted },
+        flags: { pinned, archived, muted, mentionsOnly },
+      }
+    }
+    case 'entryChanged': {
+      const { conversation, markedUnread, clearedUpTo } = frame.value
+      return {
+        type: 'entryChanged',
+        conversation: checkConversationId(toHex(conversation)),
+        markedUnread,
+        clearedUpTo: clearedUpTo === undefined ? undefined : boundCount(clearedUpTo),
       }
     }
     case 'status': {
@@ -564,6 +611,7 @@ function message(from: pb.Message): Message {
     edits: state?.edits ?? 0,
     deleted: state?.deleted ?? false,
     mentions: sanitizeMentions(body?.mentions),
+    ...optionalContent(body),
     thread: Number(body?.thread) || undefined,
     replyCount: Number(state?.replies) || undefined,
     reactions: state?.reactions ?? [],
@@ -624,6 +672,8 @@ function decodeChangeKind(what: pb.ChangeKind['kind'] | undefined): Change['what
         seq: boundCount(what.value.seq),
         text: boundName(what.value.reaction),
       }
+    case 'pinned':
+      return { kind: 'pinned', seq: boundCount(what.value.seq), pinned: what.value.pinned }
     case 'renamed':
       return { kind: 'renamed', name: boundName(what.value) }
     case 'roleSet':

@@ -127,18 +127,18 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     })
     const { message } = await ben.gets('message')
     assert.deepEqual([message.seq, message.peer, message.custom], [sent.seq, toAnn, { order: 7 }])
-    assert.equal(await (await ben.download(message.uris[0])).text(), 'bytes')
+    assert.equal(await (await ben.files.download(message.uris[0])).text(), 'bytes')
     ben.presence([ann.userId]).subscribe(() => {})
     await ben.gets('presence', ({ online }) => online)
     ben.setTyping(toAnn)
     await ann.gets('typing', ({ typing }) => typing)
-    ben.markRead(message)
+    ben.inbox.markRead(message)
     await ann.gets('receipt', ({ read }) => read === 1)
-    await ann.edit(sent, 'hello again')
+    await ann.messages.edit(sent, 'hello again')
     await ben.gets('updated', (event) => event.message.text === 'hello again')
-    await ben.react(message, '👍')
+    await ben.messages.react(message, '👍')
     await ann.gets('reaction', ({ reaction, by }) => reaction === '👍' && by === ben.userId)
-    await assert.rejects(ben.edit(message, 'not mine'), {
+    await assert.rejects(ben.messages.edit(message, 'not mine'), {
       name: 'SynodError',
       code: 'not_allowed',
       retryable: false,
@@ -160,7 +160,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await synod
       .asUser(ann.userId)
       .send({ receiverId: ben.userId, messageText: 'shipped', system: true })
-    await ann.delete(sent)
+    await ann.messages.delete(sent)
     await ben.gets('deleted')
     const { messages, partials } = await timeline.load()
     assert.deepEqual(
@@ -178,12 +178,12 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       [1, 3, 2],
     )
 
-    const team = await ann.createGroup('Team', [ben.userId])
+    const team = await ann.groups.create('Team', [ben.userId])
     await ben.gets(
       'conversation',
       ({ type, conversation }) => type === 'added' && conversation.peer.name === team.name,
     )
-    await ann.removeMember(team.name, ben.userId)
+    await ann.groups.removeMember(team.name, ben.userId)
     await ben.gets('conversation', ({ type }) => type === 'left')
     assert.deepEqual([...ann.log.error, ...ben.log.error], [])
   })
@@ -191,7 +191,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   test('a managed group is listed by its tags, and its capabilities follow the backend', async () => {
     const [agent, customer] = await Promise.all([connect('mg-agent'), connect('mg-customer')])
     const ticket = group('mg-ticket')
-    const lists = ['open', 'closed/done'].map((tag) => agent.conversationList({ tag }))
+    const lists = ['open', 'closed/done'].map((tag) => agent.inbox.list({ tag }))
     for (const list of lists) list.subscribe(() => {})
     const sizes = () => lists.map((list) => list.getSnapshot().conversations.length).join()
     const members = [agent.userId, customer.userId]
@@ -206,7 +206,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       [row.otherMembers, can(row, 'post'), can(row, 'leave')],
       [[customer.userId], true, false],
     )
-    const found = await agent.findConversations('PARC la')
+    const found = await agent.inbox.find('PARC la')
     assert.deepEqual([found.conversations.map(({ id }) => id), found.next], [[row.id], null])
 
     const picture = await readFile(join(REPOSITORY, 'clients/examples/marketplace/photos/bike.png'))
@@ -219,7 +219,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await until('the ticket is closed', () => sizes() === '0,1')
     const [closed] = lists[1].getSnapshot().conversations
     assert.deepEqual([closed.canPost, closed.capabilities], [false, []])
-    assert.deepEqual(await bytesOf(await agent.groupAvatar(closed)), picture)
+    assert.deepEqual(await bytesOf(await agent.groups.avatar(closed)), picture)
     await assert.rejects(customer.send(ticket, 'Hello?'), { code: 'not_allowed' })
     const tagged = await collect(synod.groups({ tag: 'closed/done' }))
     assert.deepEqual(
@@ -252,17 +252,20 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       yield 'So far:\n```js\na'
       await new Promise(() => {}) // A model that ignores the signal.
     })
-    await reader.stopStream(direct(bot.userId), await until('it is shown', () => shown()[0]))
+    await reader.messages.stopStream(
+      direct(bot.userId),
+      await until('it is shown', () => shown()[0]),
+    )
     assert.deepEqual([(await answer).text, signal.aborted], ['So far:\n```js\na\n```', true])
   })
 
   test('a channel member reads and reacts, and posts as an admin or where members post', async () => {
     const max = await connect('max')
     const nia = await connect('nia')
-    const news = await max.createChannel('News')
+    const news = await max.groups.createChannel('News')
     const first = await max.send(news, 'before nia joined')
-    await max.addMembers(news.name, ['nia'])
-    assert.deepEqual(await max.listMembers(news.name, { after: 'max' }), {
+    await max.groups.addMembers(news.name, ['nia'])
+    assert.deepEqual(await max.groups.listMembers(news.name, { after: 'max' }), {
       members: [{ userId: 'nia', role: 'member' }],
       next: null,
     })
@@ -280,25 +283,25 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       (await nia.timeline(news).load()).messages.map(({ text }) => text),
       ['before nia joined', 'live'],
     )
-    nia.markRead(second)
+    nia.inbox.markRead(second)
     await until(
       'the read marker is stored',
       async () =>
         (await synod.asUser('nia').listConversations()).conversations[0]?.read === second.seq,
     )
-    await nia.react(first, '👍')
+    await nia.messages.react(first, '👍')
     await max.gets('reaction', ({ by }) => by === 'nia')
 
     await assert.rejects(nia.send(news, 'mine', { messageId: 'mine' }), {
       code: 'posting_not_allowed',
       retryable: false,
     })
-    await max.setRole(news.name, 'nia', 'admin')
+    await max.groups.setRole(news.name, 'nia', 'admin')
     await listed('nia may post', (conversation) => conversation.canPost)
-    await nia.retry('mine')
+    await nia.messages.retry('mine')
     await max.gets('message', ({ message }) => message.text === 'mine')
 
-    const forum = await max.createChannel('Forum', ['nia'], { posting: 'members' })
+    const forum = await max.groups.createChannel('Forum', ['nia'], { posting: 'members' })
     await listed('every member may post', ({ title, canPost }) => title === 'Forum' && canPost)
     await nia.send(forum, 'as a member')
     assert.deepEqual([...max.log.receipt, ...max.log.error, ...nia.log.error], [])
@@ -307,16 +310,16 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   test('blocks, mutes, reports and suspensions take effect, with typed errors', async () => {
     const cy = await connect('cy')
     const dee = await connect('dee')
-    await dee.report(await cy.send(direct('dee'), 'spam'), 'unwanted')
+    await dee.messages.report(await cy.send(direct('dee'), 'spam'), 'unwanted')
     assert.equal((await synod.reports().next()).value.messageText, 'spam')
-    await dee.mute(direct('cy'))
+    await dee.inbox.setNotifications(direct('cy'), 'none')
     assert.equal((await (await connect('dee')).conversations.load()).conversations[0].muted, true)
-    await dee.block('cy')
-    assert.deepEqual(await dee.blockedUsers(), ['cy'])
+    await dee.blocks.add('cy')
+    assert.deepEqual(await dee.blocks.fetch(), ['cy'])
     await assert.rejects(cy.send(direct('dee'), 'more', { messageId: 'more' }), { code: 'blocked' })
     assert.equal((await cy.timeline(direct('dee')).load()).pending[0].status, 'failed')
-    await dee.unblock('cy')
-    await cy.retry('more')
+    await dee.blocks.remove('cy')
+    await cy.messages.retry('more')
     await dee.gets('message', ({ message }) => message.text === 'more')
 
     const error = await synod.putUser('cy', { custom: 5 }).catch((error) => error)
@@ -345,7 +348,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     const fay = await connect('fay')
     await fay.send(direct('eve'), 'in the clear')
     await until('encryption is possible', () =>
-      fay.encrypt(direct('eve')).then(
+      fay.encryption.enable(direct('eve')).then(
         () => true,
         (error) => assert.equal(error.code, 'no_reader'),
       ),
@@ -383,7 +386,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       gus.log.connection.map(({ status }) => status),
       ['online'],
     )
-    assert.equal((await gus.listDevices()).length, 1)
+    assert.equal((await gus.account.devices()).length, 1)
   })
 
   test('a bot with empty storage answers each message once, whenever it dies', async () => {
@@ -446,15 +449,19 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
   test('the inbox has the unread total, pins, the archive, threads and edits of custom data', async () => {
     const mia = await connect('mia')
     const ned = await connect('ned')
-    const team = await mia.createGroup('Team', ['ned'])
+    const team = await mia.groups.create('Team', ['ned'])
     const root = await mia.send(team, 'root', { custom: { state: 'open' } })
     await mia.send(team, 'first reply', { thread: root.seq })
     for (let at = 0; at < 60; at += 1) await mia.send(team, 'other')
     await mia.send(team, 'second reply', { thread: root.seq })
     await until('ned has 63 unread', async () => (await rowOf(ned, team))?.unread === 63)
-    assert.deepEqual(await ned.unreadTotal(), { messages: 63, conversations: 1, capped: false })
-    const first = await ned.listThread(root, { limit: 2 })
-    const second = await ned.listThread(root, { after: first.next })
+    assert.deepEqual(await ned.inbox.unreadTotal(), {
+      messages: 63,
+      conversations: 1,
+      capped: false,
+    })
+    const first = await ned.messages.listThread(root, { limit: 2 })
+    const second = await ned.messages.listThread(root, { after: first.next })
     assert.deepEqual(
       [
         first.messages.map(({ seq }) => seq),
@@ -465,26 +472,26 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       [[1, 2], 2, [63], null],
     )
 
-    await mia.updateMessage(root, { custom: { state: 'done' }, mentions: ['ned'] })
+    await mia.messages.update(root, { custom: { state: 'done' }, mentions: ['ned'] })
     const { message } = await ned.gets('updated')
     assert.deepEqual(
       [message.text, message.custom, message.mentions],
       ['root', { state: 'done' }, ['ned']],
     )
     await mia.gets('updated', (event) => event.message.custom.state === 'done')
-    await mia.updateMessage(root, { custom: null, mentions: null })
+    await mia.messages.update(root, { custom: null, mentions: null })
     await ned.gets(
       'updated',
       (event) => event.message.text === 'root' && !event.message.custom && !event.message.mentions,
     )
-    await ned.react(root, 'spam')
-    await mia.removeReaction(root, 'ned')
+    await ned.messages.react(root, 'spam')
+    await mia.messages.removeReaction(root, 'ned')
     await ned.gets(
       'reaction',
       (event) => event.reaction === '' && event.message.reactions.length === 0,
     )
 
-    await Promise.all([ned.pin(team), ned.archive(team)])
+    await Promise.all([ned.inbox.pin(team), ned.inbox.archive(team)])
     const other = await connect('ned')
     await until(
       'the other device has both flags',
@@ -495,7 +502,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       [thread.root.replyCount, thread.replies.map(({ text }) => text)],
       [2, ['first reply', 'second reply']],
     )
-    await Promise.all([other.unpin(team), other.unarchive(team)])
+    await Promise.all([other.inbox.unpin(team), other.inbox.unarchive(team)])
     ned.reconnect()
     await until(
       'the flags are gone',
@@ -503,16 +510,112 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     )
   })
 
+  for (const mode of ['plain', 'encrypted']) {
+    test(`levels, marks, pins and deleting reach the other device of a user: ${mode}`, async () => {
+      const [writer, reader] = [`${mode}-writer`, `${mode}-reader`]
+      const ida = await connect(writer)
+      const storage = memoryStorage()
+      let phone = await connect(reader, { storage })
+      const laptop = await connect(reader)
+      const team = await ida.groups.create('Team', [reader])
+      const id = ida.conversationId(team)
+      if (mode === 'encrypted') {
+        await until(
+          'both devices can decrypt',
+          async () => (await phone.identity.refresh()).devices.length === 2,
+        )
+        await ida.encryption.enable(team)
+      }
+      const both = (what, holds) =>
+        Promise.all(
+          [phone, laptop].map((device) =>
+            until(what, async () => holds(await device.inbox.get(id), device)),
+          ),
+        )
+      const badge = async (device) => {
+        const { messages, conversations } = await device.unread.load()
+        return `${messages} in ${conversations}`
+      }
+
+      const linkPreview = {
+        url: 'https://example.com/',
+        title: 'Example',
+        description: undefined,
+        image: 'data:image/png;base64,iVBORw0KGgo=',
+      }
+      const first = await ida.send(team, 'secret https://example.com/', { linkPreview })
+      const last = await ida.send(team, '@all secret', { mentionAll: true })
+      assert.deepEqual((await laptop.gets('message')).message.linkPreview, linkPreview)
+      await phone.inbox.setNotifications(team, 'mentions')
+      await both(
+        'only the mention counts',
+        async (row, device) => row.mentionsOnly && (await badge(device)) === '1 in 1',
+      )
+      const refusal = mode === 'plain' ? 'not_allowed' : 'encrypted_only'
+      await assert.rejects(ida.messages.previewLink(team, 'https://example.com/'), {
+        code: refusal,
+      })
+
+      await ida.messages.pin(first)
+      await ida.messages.pin(last)
+      await ida.messages.delete(last)
+      await both('the pin goes with its message', (row) => row.pins?.join() === `${first.seq}`)
+      const { messages } = await laptop.messages.pins(team).load()
+      assert.deepEqual(
+        messages.map(({ text }) => text),
+        [first.text],
+      )
+
+      laptop.inbox.markRead(last)
+      await both('it is read', (row) => row.unread === 0 && row.acknowledgedRead === last.seq)
+      // The call is queued in the storage, and outlives the client that made it.
+      await phone.close()
+      phone = await createClient({ url: `https://127.0.0.1:${PORT_BASE + 9}`, storage })
+      phone.inbox.markUnread(team).catch(() => {})
+      await until(
+        'the mark shows offline',
+        async () => (await phone.inbox.list({ unread: true }).load()).conversations.length === 1,
+      )
+      await phone.close()
+      phone = await connect(reader, { storage })
+      await both(
+        'it is marked',
+        async (row, device) => row.markedUnread && (await badge(device)) === '0 in 1',
+      )
+      const timeline = laptop.timeline(team)
+      await timeline.load()
+      timeline.markRead()
+      await both('reading it again removes the mark', (row) => !row.markedUnread)
+
+      await phone.inbox.deleteHistory(team)
+      await both('it has left the list', async (_, device) => !(await rowOf(device, team)))
+      await ida.send(team, 'new')
+      await both('it is back', async (_, device) => (await rowOf(device, team))?.unread === 1)
+      for (const device of [phone, laptop]) {
+        const shown = await device.timeline(team).load()
+        assert.deepEqual(
+          [shown.messages.map(({ text }) => text), shown.conversation.pins ?? []],
+          [['new'], []],
+        )
+        assert.deepEqual(
+          (await device.messages.search('secret', { conversation: id })).messages,
+          [],
+        )
+      }
+      assert.equal((await ida.messages.search('secret', { conversation: id })).messages.length, 1)
+    })
+  }
+
   test('posts from before joining a channel are not unread', async () => {
     const owner = await connect('ola')
     const reader = await connect('pat')
-    const news = await owner.createChannel('News')
+    const news = await owner.groups.createChannel('News')
     const old = [
       await owner.send(news, 'one'),
       await owner.send(news, 'two'),
       await owner.send(news, 'three'),
     ]
-    await owner.addMembers(news.name, ['pat'])
+    await owner.groups.addMembers(news.name, ['pat'])
     await until('the channel is listed and live', async () => {
       const row = await rowOf(reader, news)
       return row?.title === 'News' && row.headAt
@@ -521,7 +624,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await reader.gets('message', ({ message }) => message.text === 'four')
     const { firstUnread, conversation } = await reader.timeline(news).load()
     assert.deepEqual([firstUnread, conversation.unread], [4, 1])
-    await owner.delete(old[0])
+    await owner.messages.delete(old[0])
     await reader.gets('deleted')
     assert.equal((await rowOf(reader, news)).unread, 1)
   })
@@ -605,7 +708,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await sam.edit(canonicalId, { custom: { edited: true } })
     await sam.react(canonicalId, 'spam')
     await synod.removeReaction(canonicalId, 'sam')
-    await rae.report((await rae.gets('message')).message, 'spam')
+    await rae.messages.report((await rae.gets('message')).message, 'spam')
     await synod.deleteMessage(canonicalId)
     const report = (await collect(synod.reports())).find(
       (found) => found.canonicalId === canonicalId,
@@ -752,7 +855,9 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     assert.deepEqual([message.text, message.custom], [TEXT, { città: 'Köln' }])
     await friend.send(direct('xia'), `${TEXT}!`)
     await until('the answer arrives', async () => (await first.texts())[1] === `${TEXT}!`)
-    await assert.rejects(first.client.encrypt(direct('wes')), { code: 'crypto_unavailable' })
+    await assert.rejects(first.client.encryption.enable(direct('wes')), {
+      code: 'crypto_unavailable',
+    })
     await assert.rejects(first.client.keyBackup.create(), { code: 'crypto_unavailable' })
     first.kill()
 
@@ -763,13 +868,13 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
 
     const last = await launch()
     await friend.gets('message', (event) => event.message.text === 'written offline ✈')
-    assert.equal((await last.client.listDevices()).length, 1)
+    assert.equal((await last.client.account.devices()).length, 1)
 
     // An encrypted group is unreadable and refuses sends, but holds up nothing else.
     await connect('yan')
-    const secret = await friend.createGroup('Secret', ['xia', 'yan'])
+    const secret = await friend.groups.create('Secret', ['xia', 'yan'])
     await until('yan has published keys', () =>
-      friend.encrypt(secret).then(
+      friend.encryption.enable(secret).then(
         () => true,
         (error) => assert.equal(error.code, 'no_reader'),
       ),
@@ -793,7 +898,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     const pia = await connect('pia')
     const secret = direct('pia')
     await until('pia can decrypt', () =>
-      olga.encrypt(secret).then(
+      olga.encryption.enable(secret).then(
         () => true,
         () => false,
       ),
@@ -807,8 +912,11 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       await synod.asUser('pia').send({ groupId, messageText: `@olga ${at}`, mentions: ['olga'] })
       groups.push(group(groupId))
     }
-    await olga.pin(groups[0])
-    await until('the list has every group', async () => (await olga.unreadTotal()).messages === 45)
+    await olga.inbox.pin(groups[0])
+    await until(
+      'the list has every group',
+      async () => (await olga.inbox.unreadTotal()).messages === 45,
+    )
 
     const phone = await connect('olga')
     phone.unread.subscribe(() => {})
@@ -817,7 +925,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     const { title, mentions } = conversations[0]
     assert.deepEqual([title, mentions, conversations[30].title], ['G44', 1, 'G0'])
     assert.equal((await phone.timeline(groups[1]).load()).messages[0].text, '@olga 1')
-    await olga.pin(groups[2])
+    await olga.inbox.pin(groups[2])
     await until('the phone has the pin', async () => (await rowOf(phone, groups[2]))?.pinned)
     await until('the phone has the total', () => phone.unread.getSnapshot().messages === 45)
 
@@ -829,7 +937,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     await pia.send(direct('olga'), 'still there?')
     await phone.gets('message', ({ message }) => message.text === 'still there?')
 
-    await phone.markAllRead()
+    await phone.inbox.markAllRead()
     await until('nothing is unread', () => phone.unread.getSnapshot().messages === 0)
     assert.deepEqual([...olga.log.error, ...phone.log.error], [])
   })
@@ -838,17 +946,17 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
     const options = { storage: memoryStorage(), skipBacklog: true }
     const quinn = await connect('quinn', options)
     const rita = await connect('rita')
-    const busy = await rita.createGroup('Busy', ['quinn'])
-    const doomed = await rita.createGroup('Doomed', ['quinn'])
+    const busy = await rita.groups.create('Busy', ['quinn'])
+    const doomed = await rita.groups.create('Doomed', ['quinn'])
     await until(
       'quinn has the groups',
       async () => (await rowOf(quinn, busy)) && rowOf(quinn, doomed),
     )
-    await rita.addMembers(busy.name, [(await connect('sven')).userId])
+    await rita.groups.addMembers(busy.name, [(await connect('sven')).userId])
     await until('quinn counts sven', async () => (await rowOf(quinn, busy)).memberCount === 3)
     await quinn.close()
     for (let at = 1; at <= 120; at += 1) await rita.send(busy, `${at}`)
-    await rita.deleteGroup(doomed.name)
+    await rita.groups.delete(doomed.name)
 
     const back = await connect('quinn', options)
     await assert.rejects(back.send(doomed, 'anyone?'), { retryable: false })
@@ -881,7 +989,7 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
       client.timeline(direct('lee')).subscribe(() => {})
       await client.send(direct('lee'), 'note to self')
       // An idle worker of the encryption module must not keep the process alive, nor let it end early.
-      await client.encrypt(direct('lee-friend'))
+      await client.encryption.enable(direct('lee-friend'))
       await client.send(direct('lee-friend'), 'sealed')
       const unanswered = client.send(direct('lee'), 'too late').catch((error) => error.code)
       await client.close()

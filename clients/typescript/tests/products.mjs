@@ -46,7 +46,8 @@ export function testProducts({ launch, open, screenshot }) {
     await screenshot(ann, 'marketplace')
 
     await button(ann.locator('article', { hasText: 'still there' }), /^Actions/).click()
-    assert.doesNotMatch(await ann.getByRole('toolbar').innerText(), /Delete|Forward|thread/)
+    assert.doesNotMatch(await ann.getByRole('menu').innerText(), /Delete|Forward|thread/)
+    await ann.keyboard.press('Escape')
     await button(ann, 'Conversation details').click()
     assert.doesNotMatch(await ann.getByRole('dialog').innerText(), /Leave|Rename|Delete|Disappear/)
     await button(ann, /^Block/).click()
@@ -75,8 +76,9 @@ export function testProducts({ launch, open, screenshot }) {
 
     // Escape closes the chat's menu first, and only then the site's dialog.
     await button(kim, /^Actions/).click()
+    await kim.getByRole('menu').waitFor()
     await kim.keyboard.press('Escape')
-    await kim.getByRole('toolbar').waitFor({ state: 'detached' })
+    await kim.getByRole('menu').waitFor({ state: 'detached' })
     assert.ok(await composerOf(kim).isVisible())
     await kim.keyboard.press('Escape')
     await composerOf(kim).waitFor({ state: 'hidden' })

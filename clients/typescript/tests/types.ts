@@ -11,7 +11,7 @@ const client = await createClient({
   token: () => synod.createSession('ann'),
 })
 const message: Message = await client.send(direct('ben'), 'hello', { custom: { order: 1 } })
-client.on('reaction', ({ reaction }) => client.react(message, reaction))
+client.on('reaction', ({ reaction }) => client.messages.react(message, reaction))
 client.on('error', (error) => error instanceof SynodError && error.requestId?.length)
 useTimeline(direct('ben')).pending[0]?.problem?.code.trim()
 await synod.putUser('ann', { displayName: 'Ann', custom: { plan: 'pro' } })

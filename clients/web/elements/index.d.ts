@@ -94,25 +94,30 @@ export interface Unread {
  * use the permissions of a managed group, or the cluster's policies.
  */
 export type Feature =
-  // The composer, its paper clip, and its microphone.
+  // The composer, its paper clip, its microphone, its emoji, `@all`, and the previews that it adds to links.
   | 'post'
   | 'attach'
   | 'voice'
+  | 'emoji'
+  | 'mention_all'
+  | 'link-preview'
   // The menu of a message. `moderate` is deleting other people's messages, and bans.
   | 'react'
   | 'reply'
   | 'thread'
+  | 'copy'
   | 'forward'
+  | 'pin'
   | 'edit'
   | 'delete'
   | 'report'
   | 'receipts'
   | 'moderate'
-  // The header, its open lock, and its button for the details.
+  // The header, and its button for the details.
   | 'header'
-  | 'encrypt'
   | 'details'
   // The details. `update` is the group's name and picture, and `destroy` deletes the group.
+  | 'encrypt'
   | 'invite'
   | 'remove'
   | 'update'
@@ -123,7 +128,7 @@ export type Feature =
   // The lines in the log about any change to the group, or only those about its members.
   | 'notices'
   | 'member-notices'
-  // Above the list.
+  // Above the list. `search` is also the search within a conversation.
   | 'new-conversation'
   | 'search'
   | 'filters'
@@ -172,7 +177,8 @@ export interface ChatError extends Error {
 
 /**
  * Replaces the texts of all elements. Keys are those of `@synod/elements/en.json`, and values are ICU
- * messages. A missing or invalid one is shown in English. `language` sets plural rules, direction,
+ * messages. A missing one is shown in `language` if the elements have that, and otherwise in English.
+ * Without this call, they follow the browser's language. `language` also sets plural rules, direction,
  * and the form of dates and numbers. This throws a `RangeError` unless it is a BCP 47 tag.
  */
 export function setTexts(texts: Record<string, string>, language?: string): void

@@ -104,6 +104,10 @@ describe.each(Object.keys(catalogues))('%s', (path) => {
     expect(Object.keys(catalogue).filter((key) => !isUsed(key))).toEqual([])
   })
 
+  test('it has every key of the English catalogue', () => {
+    expect(Object.keys(english).filter((key) => !(key in catalogue))).toEqual([])
+  })
+
   test('no key is defined twice', () => {
     const keys = [...catalogues[path]!.matchAll(/^\s*"([^"]+)":/gm)].map((match) => match[1])
     expect(keys.filter((key, at) => keys.indexOf(key) !== at)).toEqual([])
@@ -125,11 +129,16 @@ describe('the translator', () => {
     'ui.cancel': 'Cancel',
     'ui.close': 'Close',
     files: '{count, plural, one {# file} other {# files}}',
+    typing: '{kind, select, group {{name} is typing} other {typing}}',
   }
   const files = {
-    './en.json': english,
-    './ar.json': { 'ui.close': 'إغلاق' },
-    './pt-BR.json': { files: '{count, plural, one {um} other {mais}}' },
+    './ar.json': async () => ({ 'ui.close': 'إغلاق' }),
+    './pt-BR.json': async () => ({ files: '{count, plural, one {um} other {mais}}' }),
+  }
+  async function inBrowser(preferred: string[]) {
+    const t = createTranslator(english, files, preferred)
+    await t.useBrowserLanguage()
+    return t
   }
   afterEach(() => {
     vi.unstubAllGlobals()
@@ -140,8 +149,8 @@ describe('the translator', () => {
     [['en-GB', 'ar'], 'en', 'ltr'],
     [['pt-br'], 'pt-BR', 'ltr'],
     [['de'], 'en', 'ltr'],
-  ])('chooses the first available language of %j', (preferred, lang, dir) => {
-    expect(createTranslator(english, files, preferred).locale).toEqual({ lang, dir })
+  ])('chooses the first available language of %j', async (preferred, lang, dir) => {
+    expect((await inBrowser(preferred)).locale).toEqual({ lang, dir })
   })
 
   test.each(['{count', '{other} files'])('reports the text %j once, and shows English', (text) => {
@@ -149,18 +158,31 @@ describe('the translator', () => {
     vi.stubGlobal('console', { error })
     const t = createTranslator(english, files, [])
     expect(t('ui.close')).toBe('Close')
-    t.use({ files: text, 'ui.close': 'Zu' }, 'de')
+    void t.use({ files: text, 'ui.close': 'Zu' }, 'de')
     expect(t('ui.close')).toBe('Zu')
     expect([1, 2].map((count) => t('files', { count }))).toEqual(['1 file', '2 files'])
     expect(error).toHaveBeenCalledOnce()
   })
 
-  test('falls back to English per key, with the plural rules of each message', () => {
-    const t = createTranslator(english, files, ['ar'])
+  test('falls back to English per key, with the plural rules of each message', async () => {
+    const t = await inBrowser(['ar'])
     expect([t('ui.close'), t('files', { count: 1234 })]).toEqual([
       'إغلاق',
       `${(1234).toLocaleString()} files`,
     ])
-    expect(createTranslator(english, files, ['pt-BR'])('files', { count: 0 })).toBe('um')
+    expect((await inBrowser(['pt-BR']))('files', { count: 0 })).toBe('um')
+  })
+
+  test("an application's texts win over the browser's language, and the page's catalogue fills their gaps", async () => {
+    const t = createTranslator(english, files, ['pt-BR'])
+    await Promise.all([t.useBrowserLanguage(), t.use({ 'ui.cancel': 'لا' }, 'ar-EG')])
+    expect([t.locale.lang, t('ui.cancel'), t('ui.close')]).toEqual(['ar-EG', 'لا', 'إغلاق'])
+  })
+
+  test('isolates a name that is written in the other direction, but not what a message selects by', async () => {
+    const [english, arabic] = await Promise.all([inBrowser([]), inBrowser(['ar'])])
+    expect(english('typing', { kind: 'group', name: 'Ann' })).toBe('Ann is typing')
+    expect(english('typing', { kind: 'group', name: 'علي' })).toBe('\u2068علي\u2069 is typing')
+    expect(arabic('typing', { kind: 'group', name: 'Ann' })).toBe('\u2068Ann\u2069 is typing')
   })
 })

@@ -1,8 +1,9 @@
 // Message catalogues. Each page has a `locales/` directory with one flat JSON file of ICU messages
 // per language, and creates its `t` function once:
 //
-//     export const t = createTranslator(english, import.meta.glob('./locales/*.json', { eager: true, import: 'default' }))
+//     export const t = createTranslator(english, import.meta.glob('./locales/*.json', { import: 'default' }))
 //
+// English is part of the page's script. Another catalogue is fetched if the browser prefers its language.
 // To add a language, add `locales/<BCP 47 tag>.json`. Keys that it lacks are shown in English.
 
 import { IntlMessageFormat, type Formatters } from 'intl-messageformat'
@@ -18,34 +19,41 @@ export interface Translator<Key extends string> extends Translate<Key> {
   locale: { lang: string; dir: 'ltr' | 'rtl' }
   /** The locale of dates and numbers. It is undefined, which means the browser's, until `use` names a language. */
   formatLocale: string | undefined
-  /** Replaces the translation, which is English by default. Throws a `RangeError` unless `language` is a BCP 47 tag. */
-  use(catalogue: Catalogue, language?: string): void
+  /** Fetches the catalogue of the browser's language, unless `use` has been called. If that fails, the texts stay English. */
+  useBrowserLanguage(): Promise<void>
+  /**
+   * Replaces the translation at once with `catalogue`, and resolves when the page's own catalogue of that language has
+   * filled its gaps. The default is English. Throws a `RangeError` unless `language` is a BCP 47 tag.
+   */
+  use(catalogue: Catalogue, language?: string): Promise<void>
 }
 /** The texts of the components in `ui/`, which every page's catalogue must have. */
 type SharedKey = 'ui.cancel' | 'ui.close'
 
 const RIGHT_TO_LEFT_SCRIPTS = ['Adlm', 'Arab', 'Hebr', 'Nkoo', 'Rohg', 'Syrc', 'Thaa']
+const RIGHT_TO_LEFT_LETTER = new RegExp(
+  RIGHT_TO_LEFT_SCRIPTS.map((script) => `\\p{sc=${script}}`).join('|'),
+  'u',
+)
 
 /** The current page's `t`, for the components in `ui/`. */
 export let sharedText: Translate<SharedKey> = (key) => key
 
 /**
  * Returns a page's `t` function. `files` maps
- * paths that end in `<tag>.json` to catalogues; `preferred` lists language tags, best first.
+ * paths that end in `<tag>.json` to functions that load a catalogue; `preferred` lists language tags, best first.
  */
 export function createTranslator<English extends Catalogue & Record<SharedKey, string>>(
   english: English,
-  files: Record<string, Catalogue>,
+  files: Record<string, () => Promise<Catalogue>>,
   preferred: readonly string[] = globalThis.navigator?.languages ?? [],
 ): Translator<keyof English & string> {
-  const catalogues = new Map(
-    Object.entries(files).map(([path, catalogue]) => [
-      path.replace(/^.*\/|\.json$/g, ''),
-      catalogue,
-    ]),
+  const loaders = new Map(
+    Object.entries(files).map(([path, load]) => [path.replace(/^.*\/|\.json$/g, ''), load]),
   )
-  const language = chooseLanguage([...catalogues.keys()], preferred)
-  let translated = { ...catalogues.get(language) }
+  let translated: Catalogue = {}
+  /** Counts the calls of `use`, so that a catalogue that arrives late does not undo a later one. */
+  let uses = 0
   const compiled = new Map<string, IntlMessageFormat>()
   /** Plural rules follow the language of each message, which is English if it has no translation. */
   const formatters: Formatters = {
@@ -64,7 +72,9 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
         message = new IntlMessageFormat(source, tag, undefined, { formatters, ignoreTag: true })
         compiled.set(key, message)
       }
-      return [message.format(values)].flat().join('')
+      const isolated =
+        values && isolateValues(translated[key] ?? english[key] ?? '', values, t.locale.dir)
+      return [message.format(isolated)].flat().join('')
     } catch (error) {
       if (!(key in translated)) throw error
       console.error(`synod: the text "${key}" is not valid, so the English one is shown`, error)
@@ -73,19 +83,60 @@ export function createTranslator<English extends Catalogue & Record<SharedKey, s
       return t(key, values)
     }
   }
-  t.locale = { lang: language, dir: textDirection(language) }
-  t.formatLocale = undefined as string | undefined
-  t.use = (catalogue: Catalogue, language?: string) => {
-    const lang = language ?? 'en'
+  /** Returns the best catalogue for these tags; undefined if that is English, or cannot be fetched. */
+  async function load(tags: readonly string[]) {
+    const language = chooseLanguage(['en', ...loaders.keys()], tags)
+    if (language === 'en') return undefined
+    return loaders.get(language)!().then(
+      (catalogue) => ({ language, catalogue }),
+      (error: unknown) => console.warn(`synod: cannot load the texts of "${language}"`, error),
+    )
+  }
+  function setTranslation(catalogue: Catalogue, lang: string) {
     t.locale = { lang, dir: textDirection(lang) }
-    // With `en`, a browser that prefers `en-GB` keeps its own order of day and month.
-    const regional = preferred.find((tag) => tag.toLowerCase().startsWith(`${lang.toLowerCase()}-`))
-    t.formatLocale = language && (regional ?? language)
     translated = { ...catalogue }
     compiled.clear()
   }
+  t.locale = { lang: 'en', dir: textDirection('en') }
+  t.formatLocale = undefined as string | undefined
+  t.useBrowserLanguage = async () => {
+    const found = await load(preferred)
+    if (found && uses === 0) setTranslation(found.catalogue, found.language)
+  }
+  t.use = (catalogue: Catalogue, language?: string) => {
+    const lang = language ?? 'en'
+    setTranslation(catalogue, lang)
+    // With `en`, a browser that prefers `en-GB` keeps its own order of day and month.
+    const regional = preferred.find((tag) => tag.toLowerCase().startsWith(`${lang.toLowerCase()}-`))
+    t.formatLocale = language && (regional ?? language)
+    const use = ++uses
+    return load([lang]).then((found) => {
+      if (found && use === uses) setTranslation({ ...found.catalogue, ...catalogue }, lang)
+    })
+  }
   sharedText = t
   return t
+}
+
+/**
+ * Wraps the texts that `message` inserts in Unicode isolates if one of them, or the message, is written from right
+ * to left. Otherwise a name in the other direction would reorder the words and the punctuation around it.
+ */
+function isolateValues<Value>(
+  message: string,
+  values: Record<string, Value>,
+  direction: 'ltr' | 'rtl',
+) {
+  const needsIsolates = (name: string, value: Value) =>
+    typeof value === 'string' &&
+    message.includes(`{${name}}`) &&
+    (direction === 'rtl' || RIGHT_TO_LEFT_LETTER.test(value))
+  return Object.fromEntries(
+    Object.entries(values).map(([name, value]) => [
+      name,
+      needsIsolates(name, value) ? `\u2068${value}\u2069` : value,
+    ]),
+  )
 }
 
 /** Returns the best available tag by the lookup of RFC 4647, section 3.4, or `en`. */

@@ -196,10 +196,10 @@ export const hostileNode: FuzzTarget<Script> = {
     }
     for (const frame of script.frames) await send(client, frame)
     const calls = [
-      client.search('a'),
-      client.listThread({ conversation: CONVERSATIONS[1]!, seq: 1 }),
-      client.blockedUsers(),
-      client.getUser('mallory'),
+      client.messages.search('a'),
+      client.messages.listThread({ conversation: CONVERSATIONS[1]!, seq: 1 }),
+      client.blocks.fetch(),
+      client.profiles.get('mallory'),
     ]
     await Promise.all(
       calls.map((call) =>

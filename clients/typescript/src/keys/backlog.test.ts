@@ -90,7 +90,10 @@ test('a late frame of a replaced connection does not overtake the backlog', asyn
 test('a history page and an own message do not hide the backlog', async () => {
   let overtaking: Promise<unknown> | undefined
   const { receive } = await prepareBacklog(async (anna) => {
-    overtaking = Promise.all([texts(anna), send(anna, 'own').then((own) => anna.markRead(own))])
+    overtaking = Promise.all([
+      texts(anna),
+      send(anna, 'own').then((own) => anna.inbox.markRead(own)),
+    ])
   })
   expect(await receive()).toEqual(BACKLOG)
   await overtaking

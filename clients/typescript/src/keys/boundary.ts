@@ -35,6 +35,8 @@ export function withoutContent({ sealed, ...message }: Message): Message {
     uris: [],
     attachments: undefined,
     mentions: undefined,
+    mentionAll: undefined,
+    linkPreview: undefined,
     replyTo: 0,
     edits: 0,
     reactions: [],

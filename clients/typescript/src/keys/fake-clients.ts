@@ -50,7 +50,7 @@ export async function signIn(user: string, storage = memoryStorage()): Promise<C
   await eventually(() => node.log.packages.size).toBe(published + 1)
   if (node.log.epoch > 0)
     await eventually(
-      async () => (await client.verifications(peerOf(client)).load()).members,
+      async () => (await client.encryption.verifications(peerOf(client)).load()).members,
     ).not.toEqual([])
   return client
 }
@@ -71,7 +71,7 @@ export async function start(
   startNode(members)
   const anna = await signIn('anna', storage)
   const ben = await signIn('ben')
-  await anna.encrypt(peerOf(anna))
+  await anna.encryption.enable(peerOf(anna))
   await send(anna, 'first')
   await eventually(() => texts(ben)).toEqual(['first'])
   return { anna, ben }

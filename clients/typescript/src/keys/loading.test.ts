@@ -88,7 +88,7 @@ test('while the module fails to load, plain chat works and encrypted messages wa
   expect(plain.messages.map(({ text }) => text)).toEqual(['sent', 'received'])
   expect(node.cursor('0000000000000001')).toBeLessThan(3)
   expect(node.log.messages).toHaveLength(3)
-  await expect(back.safetyNumber(direct('ben'))).rejects.toMatchObject({
+  await expect(back.encryption.safetyNumber(direct('ben'))).rejects.toMatchObject({
     code: 'crypto_unavailable',
   })
 
@@ -130,8 +130,8 @@ test('a decrypted message writes under 8 KB of secrets in a group of 100', async
     await device.request()
     device.close()
   }
-  await anna.encrypt(peerOf(anna))
-  expect((await anna.verifications(peerOf(anna)).load()).members).toHaveLength(99)
+  await anna.encryption.enable(peerOf(anna))
+  expect((await anna.encryption.verifications(peerOf(anna)).load()).members).toHaveLength(99)
   // A sender's first message also derives its ratchet from the secret tree.
   const sizes: number[] = []
   for (const at of [0, 0, 50, 98]) {
@@ -156,10 +156,12 @@ test('with more conversations than stay in memory, a start loads none, and a ver
   const storage = memoryStorage()
   const anna = await signIn('anna', storage)
   const ben = await signIn('ben')
-  for (const { peer } of logs) await anna.encrypt(peer)
+  for (const { peer } of logs) await anna.encryption.enable(peer)
   const states = (client: Client) =>
     Promise.all(
-      logs.map(async ({ peer }) => (await client.verifications(peer).load()).members[0]?.state),
+      logs.map(
+        async ({ peer }) => (await client.encryption.verifications(peer).load()).members[0]?.state,
+      ),
     )
   await eventually(() => states(anna)).toEqual(logs.map(() => 'unverified'))
   const first = logs[0]!
@@ -179,10 +181,10 @@ test('with more conversations than stay in memory, a start loads none, and a ver
   const reads = vi.spyOn(KeyStore.prototype, 'secrets')
   const back = await open(storage)
   await back.send(direct('ben'), 'plain')
-  const number = await back.safetyNumber(direct('ben'))
+  const number = await back.encryption.safetyNumber(direct('ben'))
   expect(reads.mock.calls).toEqual([])
 
-  await back.verify(direct('ben'), number!)
+  await back.encryption.verify(direct('ben'), number!)
   await eventually(() => states(back)).toEqual(logs.map(() => 'verified'))
 
   // A warning is about a user, so it also shows where the device never was.
@@ -192,7 +194,7 @@ test('with more conversations than stay in memory, a start loads none, and a ver
   node.broadcast({ type: 'deliver', messages: first.messages.slice(-1) })
   await eventually(() => states(back)).toEqual(logs.map(() => 'unapproved'))
   await back.send(logs[1]!.peer, 'not paused')
-  await back.unverify('ben')
+  await back.encryption.unverify('ben')
   await eventually(() => states(back)).toEqual(logs.map(() => 'unverified'))
   expect((await view(back)).conversation.encrypted).toBeFalsy()
 })

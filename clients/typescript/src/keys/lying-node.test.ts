@@ -26,7 +26,11 @@ const FORGED_DEVICE = '00000000000000ff'
 async function startVerified(members?: string[]) {
   const storage = memoryStorage()
   const { anna, ben } = await start(members, storage)
-  await anna.verify(peerOf(anna), (await ben.safetyNumber(peerOf(ben), 'anna'))!, 'ben')
+  await anna.encryption.verify(
+    peerOf(anna),
+    (await ben.encryption.safetyNumber(peerOf(ben), 'anna'))!,
+    'ben',
+  )
   await ben.close()
   return { anna, storage }
 }
@@ -202,7 +206,7 @@ test('plaintext stays hidden after signing in again, and there is no false warni
   await send(back, 'back')
   await eventually(() => texts(back)).toHaveLength(3)
   expect(await texts(back)).toEqual(['first', '(clear)', 'back'])
-  expect((await back.verifications(peerOf(back)).load()).verified).toBe(true)
+  expect((await back.encryption.verifications(peerOf(back)).load()).verified).toBe(true)
 })
 
 test.each(['anna', 'ben'] as const)(
@@ -215,7 +219,7 @@ test.each(['anna', 'ben'] as const)(
       store(...args)
       return 0
     })
-    await clients.anna.encrypt(peerOf(clients.anna))
+    await clients.anna.encryption.enable(peerOf(clients.anna))
     await eventually(() => node.log.epoch).toBe(1)
     await send(clients[sender], 'first')
     await deliver(clients.anna, plaintext(3))
@@ -230,12 +234,13 @@ test('a device learns from the key backup that a verification is outdated', asyn
   const thief = await signIn('ben')
   await thief.identity.reset()
   await thief.close()
-  await anna.safetyNumber(peerOf(anna), 'ben')
+  await anna.encryption.safetyNumber(peerOf(anna), 'ben')
   await anna.keyBackup.wouldLoseHistory()
   node.log.packages.delete('ben/0000000000000003')
   const laptop = await signIn('anna')
   await laptop.keyBackup.unlock(recoveryKey)
-  const state = async () => (await laptop.verifications(peerOf(laptop)).load()).members[0]?.state
+  const state = async () =>
+    (await laptop.encryption.verifications(peerOf(laptop)).load()).members[0]?.state
   await eventually(state).toBe('changed')
 })
 
@@ -290,7 +295,7 @@ test('after a claimed rewrite, neither an old message nor plaintext is presented
   anna.on('message', ({ message }) => events.push(message.text))
   anna.consume(({ text }) => consumed.push(text))
   await send(ben, 'plain')
-  await ben.encrypt(peerOf(ben))
+  await ben.encryption.enable(peerOf(ben))
   const { seq } = await send(ben, 'pay 100')
   await eventually(() => node.reads.at(-1)?.seq).toBe(seq)
   const { at } = (await view(anna)).messages.at(-1)!
@@ -326,6 +331,10 @@ test('a message of an own unapproved device is marked once the user has verified
     (await view(anna)).messages.find(({ text }) => text === 'mine')?.unapprovedDevice
   await eventually(() => texts(anna)).toContain('mine')
   expect(await isMarked()).toBeUndefined()
-  await anna.verify(peerOf(anna), (await ben.safetyNumber(peerOf(ben), 'anna'))!, 'ben')
+  await anna.encryption.verify(
+    peerOf(anna),
+    (await ben.encryption.safetyNumber(peerOf(ben), 'anna'))!,
+    'ben',
+  )
   await eventually(isMarked).toBe(true)
 })

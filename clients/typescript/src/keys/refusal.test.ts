@@ -34,7 +34,7 @@ async function requestWithWaitingMessage() {
   })
   const outcome = (promise: Promise<unknown>) =>
     promise.catch((error: { problem: unknown }) => error.problem)
-  const encrypting = outcome(anna.encrypt(peerOf(anna)))
+  const encrypting = outcome(anna.encryption.enable(peerOf(anna)))
   await eventually(() => isRequested(anna)).toBe(true)
   const sending = outcome(send(anna, 'secret'))
   await eventually(async () => (await view(anna)).pending).toHaveLength(1)
@@ -49,7 +49,7 @@ test('a refusal says why and fails the waiting message, and the next one is sent
   expect(sentTexts()).toEqual(['before', 'after'])
 
   node.log.refusal = undefined
-  await anna.encrypt(peerOf(anna))
+  await anna.encryption.enable(peerOf(anna))
   expect(await send(anna, 'secret')).toMatchObject({ encryption: 'opened' })
   expect(sentTexts()).toEqual(['before', 'after', '', ''])
 })
@@ -97,7 +97,7 @@ test('if nobody can decrypt, the request ends and its waiting message fails', as
 test('cancelling fails the waiting message, and the next one is sent', async () => {
   node.log.refusal = undefined
   const { encrypting, sending, proceed } = await requestWithWaitingMessage()
-  await anna.cancelEncryption(peerOf(anna))
+  await anna.encryption.cancel(peerOf(anna))
   const cancelled = { code: 'encryption_cancelled' }
   expect(await sending).toMatchObject(cancelled)
   proceed()
@@ -108,8 +108,8 @@ test('cancelling fails the waiting message, and the next one is sent', async () 
 
 test('an encrypted conversation cannot be cancelled', async () => {
   node.log.refusal = undefined
-  await anna.encrypt(peerOf(anna))
-  await expect(anna.cancelEncryption(peerOf(anna))).rejects.toMatchObject({ code: 'conflict' })
+  await anna.encryption.enable(peerOf(anna))
+  await expect(anna.encryption.cancel(peerOf(anna))).rejects.toMatchObject({ code: 'conflict' })
 })
 
 test('after a refusal that nobody waits for, messages fail until the user cancels', async () => {
@@ -125,7 +125,7 @@ test('after a refusal that nobody waits for, messages fail until the user cancel
   await back.close()
   back = await open(storage)
   await expect(send(back, 'still secret')).rejects.toMatchObject({ problem: REFUSED })
-  await back.cancelEncryption(peer)
+  await back.encryption.cancel(peer)
   await send(back, 'after')
   expect(sentTexts()).toEqual(['before', 'after'])
 })

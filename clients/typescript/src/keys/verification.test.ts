@@ -34,12 +34,13 @@ const THIRD_DEVICE = '0000000000000003'
 const FORGED_DEVICE = '00000000000000ff'
 
 const otherUser = (client: Client) => (client.userId === 'anna' ? 'ben' : 'anna')
-const numberOf = (client: Client) => client.safetyNumber(peerOf(client), otherUser(client))
+const numberOf = (client: Client) =>
+  client.encryption.safetyNumber(peerOf(client), otherUser(client))
 const codeOf = async (client: Client) => (await client.identity.refresh()).approvalCode!
 
 /** Returns what a client shows about the other user and their conversation. */
 async function shown(client: Client) {
-  const { members, verified } = await client.verifications(peerOf(client)).load()
+  const { members, verified } = await client.encryption.verifications(peerOf(client)).load()
   const { pausedBy, unapprovedDevices } = (await view(client)).conversation
   const state = members.find(({ userId }) => userId === otherUser(client))?.state
   return { state, verified, pausedBy, warnings: unapprovedDevices?.map(({ user }) => user) }
@@ -47,8 +48,8 @@ async function shown(client: Client) {
 
 /** Each enters the number that the other shows. */
 async function compare(a: Client, b: Client): Promise<void> {
-  await a.verify(peerOf(a), (await numberOf(b))!, b.userId)
-  await b.verify(peerOf(b), (await numberOf(a))!, a.userId)
+  await a.encryption.verify(peerOf(a), (await numberOf(b))!, b.userId)
+  await b.encryption.verify(peerOf(b), (await numberOf(a))!, a.userId)
 }
 
 async function startVerified(members?: string[], storage = memoryStorage()) {
@@ -104,7 +105,7 @@ test.each([
   })
   const held = [
     send(anna, 'held'),
-    anna.react({ conversation: node.log.id, seq: 2 }, '🙂'),
+    anna.messages.react({ conversation: node.log.id, seq: 2 }, '🙂'),
     send(ben, 'held'),
   ]
   await send(phone, 'passes')
@@ -114,7 +115,7 @@ test.each([
 
   const code = await codeOf(phone)
   expect(await numberOf(phone)).toBeUndefined()
-  await expect(phone.verify(peerOf(phone), number!, 'anna')).rejects.toMatchObject({
+  await expect(phone.encryption.verify(peerOf(phone), number!, 'anna')).rejects.toMatchObject({
     code: 'device_not_approved',
   })
   await expect(phone.identity.approve(code)).rejects.toMatchObject({ code: 'device_not_approved' })
@@ -136,7 +137,7 @@ test('a device that was there before the comparison reads nothing after it', asy
   const anna = await signIn('anna')
   const ben = await signIn('ben')
   const extra = await signIn('ben')
-  await anna.encrypt(peerOf(anna))
+  await anna.encryption.enable(peerOf(anna))
   await send(anna, 'first')
   for (const client of [ben, extra]) await eventually(() => texts(client)).toEqual(['first'])
   await compare(anna, ben)
@@ -148,11 +149,11 @@ test('a device that was there before the comparison reads nothing after it', asy
   node.log.packages.delete(`ben/${THIRD_DEVICE}`)
   await Promise.all(held)
   expect(node.log.messages[2]?.sealed?.handshake, 'the removal precedes the messages').toBeDefined()
-  expect((await anna.verifications(peerOf(anna)).load()).members[0]?.devices).not.toContain(
-    THIRD_DEVICE,
-  )
+  expect(
+    (await anna.encryption.verifications(peerOf(anna)).load()).members[0]?.devices,
+  ).not.toContain(THIRD_DEVICE)
   expect(await shown(anna)).toEqual(warnedOf('ben'))
-  await anna.dismissWarnings(peerOf(anna))
+  await anna.encryption.dismissWarnings(peerOf(anna))
   expect(await shown(anna)).toEqual(VERIFIED)
 })
 
@@ -176,7 +177,7 @@ test('after a reset, contacts verify again and other devices need approval', asy
   const phone = await signIn('ben')
   await phone.identity.reset()
   await eventually(() => shown(anna)).toMatchObject({ state: 'changed', pausedBy: ['ben'] })
-  await expect(anna.verify(peerOf(anna), oldNumber)).rejects.toMatchObject({
+  await expect(anna.encryption.verify(peerOf(anna), oldNumber)).rejects.toMatchObject({
     code: 'safety_number_changed',
   })
   expect((await ben.identity.refresh()).state).toBe('superseded')
@@ -198,7 +199,7 @@ test('an unapproved device pauses sending until the verification is removed', as
   const { anna } = await startVerified()
   await lie(anna, { type: 'deliver', messages: await joinUnsigned('ben') })
   expect(await shown(anna)).toMatchObject({ pausedBy: ['ben'] })
-  await anna.unverify('ben')
+  await anna.encryption.unverify('ben')
   await send(anna, 'sent anyway')
   expect(await shown(anna)).toEqual({ ...VERIFIED, state: 'unverified', verified: false })
 })
@@ -250,15 +251,15 @@ describe('a message of an unapproved device', () => {
   test('has its reaction marked, even one that repeats a genuine reaction', async () => {
     const { anna, ben } = await startVerified()
     const phone = await signIn('ben')
-    await ben.unverify('anna')
+    await ben.encryption.unverify('anna')
     await eventually(() => announced(ben)).toHaveLength(1)
     const target = await send(ben, 'target')
     await eventually(() => texts(phone)).toContain('target')
     const reactions = async () =>
       (await view(anna)).messages.find(({ text }) => text === 'target')?.reactions
-    await ben.react(target, 'yes')
+    await ben.messages.react(target, 'yes')
     await eventually(reactions).toEqual([{ user: 'ben', text: 'yes' }])
-    await phone.react(target, 'yes')
+    await phone.messages.react(target, 'yes')
     await eventually(reactions).toEqual([{ user: 'ben', text: 'yes', unapprovedDevice: true }])
     await ben.identity.approve(await codeOf(phone))
     await phone.identity.approved()
@@ -269,12 +270,12 @@ describe('a message of an unapproved device', () => {
     const { anna, ben } = await startVerified()
     const recoveryKey = await anna.keyBackup.create()
     const phone = await signIn('ben')
-    await ben.unverify('anna')
+    await ben.encryption.unverify('anna')
     await eventually(() => announced(ben)).toHaveLength(1)
     await send(ben, 'genuine')
     const original = await send(ben, 'original')
     await eventually(() => texts(phone)).toContain('original')
-    await phone.edit(original, 'edited')
+    await phone.messages.edit(original, 'edited')
     await send(phone, 'doubtful')
     const expected = { texts: ['edited', 'doubtful'], preview: true }
     await eventually(() => marked(anna)).toEqual(expected)
@@ -399,7 +400,7 @@ describe('a node that lies', () => {
     await send(anna, 'secret')
     const removal = node.log.messages.at(-2)!
     expect([removal.sender, !!removal.sealed?.handshake]).toEqual(['anna', true])
-    expect((await anna.verifications(peerOf(anna)).load()).members).toMatchObject([
+    expect((await anna.encryption.verifications(peerOf(anna)).load()).members).toMatchObject([
       { userId: 'ben' },
     ])
   })

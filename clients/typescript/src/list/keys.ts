@@ -28,6 +28,14 @@ export const EXPIRING = withPrefix('expiring')
 /** The conversations whose read cursor is ahead of the cluster's. */
 export const UNCONFIRMED = withPrefix('unconfirmed')
 
+/** The conversations whose unread mentions only this device can count for the unread total. */
+export const ENCRYPTED_MENTIONS = withPrefix('mentioned')
+
+/** @internal Whether the user has begun a message in the conversation. */
+export function hasDraft({ draft, draftFiles }: Conversation): boolean {
+  return Boolean(draft || draftFiles)
+}
+
 /**
  * Returns the keys of a conversation. Each combination of the filter's fields has its own range, in
  * the order of activity, so that a message moves one key however many filters match. Each tag has such
@@ -35,17 +43,21 @@ export const UNCONFIRMED = withPrefix('unconfirmed')
  */
 export function indexKeys(row: Conversation | undefined): string[] {
   if (!row || row.left) return []
-  const { id, peer, at, last, draft, retention, read, acknowledgedRead = 0 } = row
+  const { id, peer, at, last, retention, read, acknowledgedRead = 0 } = row
   const keys: string[] = []
-  const isListed = row.managed ? last > 0 : peer.kind === 'group' || last > 0 || at > 0 || draft
-  if (isListed) {
-    const flags = FILTER_FIELDS.map((field) => (row[field] ? 1 : 0)).join('')
+  const exists = row.managed
+    ? last > 0
+    : peer.kind === 'group' || last > 0 || at > 0 || hasDraft(row)
+  if (exists && (!row.hidden || row.markedUnread || hasDraft(row))) {
+    const values = { ...row, unread: row.unread || row.markedUnread }
+    const flags = FILTER_FIELDS.map((field) => (values[field] ? 1 : 0)).join('')
     for (const tag of [undefined, ...(row.tags ?? [])])
       keys.push(`${tagPrefix(tag)}${flags}/${padded(at)}/${id}`)
   }
   if (peer.kind === 'group' && retention)
     keys.push(`expiring/${padded(Number.MAX_SAFE_INTEGER - retention)}/${id}`)
   if (read > acknowledgedRead) keys.push(`unconfirmed/${id}`)
+  if (row.encrypted && row.mentionsOnly && row.mentions > 0) keys.push(`mentioned/${id}`)
   return keys
 }
 

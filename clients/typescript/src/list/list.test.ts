@@ -342,8 +342,8 @@ describe('the window', () => {
       node.update(400, { archived: true })
       node.update(450, { read: 1 })
     })
-    expect(names(await loaded(client.conversationList({ archived: true })))).toEqual([400])
-    expect(names(await loaded(client.conversationList({ unread: true })))).toEqual([450])
+    expect(names(await loaded(client.inbox.list({ archived: true })))).toEqual([400])
+    expect(names(await loaded(client.inbox.list({ unread: true })))).toEqual([450])
     expect(names()).toEqual(upTo(30))
   })
 
@@ -353,8 +353,8 @@ describe('the window', () => {
       conversation: { title: 'G1500' },
       messages: [{ seq: 1 }, { seq: 2 }, { seq: 3 }],
     })
-    expect((await settled(client.conversation(idOf(1_600))))?.peer).toEqual(peerOf(1_600))
-    expect(await settled(client.conversation(idOf(2_000)))).toBeUndefined()
+    expect((await settled(client.inbox.get(idOf(1_600))))?.peer).toEqual(peerOf(1_600))
+    expect(await settled(client.inbox.get(idOf(2_000)))).toBeUndefined()
     expect(names(await settled(client.conversations.loadMore()))).toEqual(upTo(60))
   })
 
@@ -374,7 +374,7 @@ describe('the window', () => {
     const costs: number[] = []
     for (const size of [100, 1_000]) {
       await start(size)
-      const all = client.conversationList()
+      const all = client.inbox.list()
       while ((await loaded(all)).hasMore) void all.loadMore()
       rowsRead = 0
       node.post(3)
@@ -417,7 +417,7 @@ describe('frames', () => {
     await start(100)
     for (const number of [2, 90]) {
       node.update(number, { pinned: true })
-      const flags = { pinned: true, archived: false, muted: false }
+      const flags = { pinned: true, archived: false, muted: false, mentionsOnly: false }
       node.write({ type: 'listFlags', conversation: idOf(number), flags })
     }
     await pass()
@@ -437,7 +437,7 @@ describe('frames', () => {
     expect(await mentions()).toBe(4)
     node.change(1, { kind: 'deleted', seq: 6 })
     expect(await mentions()).toBe(3)
-    client.markRead({ conversation: idOf(1), seq: 5 })
+    client.inbox.markRead({ conversation: idOf(1), seq: 5 })
     expect(await mentions()).toBe(1)
   })
 
@@ -449,7 +449,7 @@ describe('frames', () => {
     node.post(1)
     await pass(2_000)
     expect(client.unread.getSnapshot()).toMatchObject({ messages: 251, conversations: 251 })
-    await settled(client.markAllRead(), 5_000)
+    await settled(client.inbox.markAllRead(), 5_000)
     expect([client.unread.getSnapshot().messages, (await rowOf(1))?.unread]).toEqual([0, 0])
   })
 })
@@ -486,7 +486,7 @@ describe('after an absence', () => {
   test('a reload asks only for changes, and confirms what was read offline', async () => {
     await start(100, () => node.update(1, { read: 1 }))
     await whileAway(async () => {
-      client.markRead({ conversation: idOf(1), seq: 3 })
+      client.inbox.markRead({ conversation: idOf(1), seq: 3 })
       await pass()
       await client.close()
       await open()
@@ -527,7 +527,7 @@ describe('heads', () => {
     node.post(1)
     const { messages, conversation } = await loaded(client.timeline(peerOf(1)))
     expect([messages.length, conversation.unread, confirmations()]).toEqual([50, 19_998, []])
-    client.markRead(messages.at(-1)!)
+    client.inbox.markRead(messages.at(-1)!)
     await pass()
     node.post(1)
     await pass()

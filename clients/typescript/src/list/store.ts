@@ -7,6 +7,7 @@ import { isControl, newConversation, withListed, type Conversation } from '../re
 import type { KeyRange } from '../storage/storage.js'
 import type { Tables } from '../tables.js'
 import type { ConversationFilter } from '../types.js'
+import { deleteUpTo, withQueuedEdits } from './edits.js'
 import { filterQuery, filterRanges } from './keys.js'
 import { cursorOf, initialState, type ListState } from './state.js'
 
@@ -74,9 +75,6 @@ export async function mergeList(
   for (const entry of entries) merged.push(await mergeEntry(tx, me, entry, list.generation))
   if (context.absent) await mergeAbsent(tx, list, context.absent)
   await tx.meta.put('list', list)
-  // The search for encrypted conversations goes on where this device's first page ends.
-  if (context.page?.isFirst && (await tx.meta.get('encryptedScan')) === undefined)
-    await tx.meta.put('encryptedScan', context.page.next)
   return merged
 }
 
@@ -122,13 +120,16 @@ async function mergeEntry(
     !checked.encryption &&
     !checked.deleted &&
     (listed.encrypted || old?.encrypted || old?.encryptionRequested)
-  const preview = isForged ? undefined : checked
+  const isCleared = checked && checked.seq <= (old?.clearedUpTo ?? 0)
+  const preview = isForged || isCleared ? undefined : checked
   // Applied changes, and those that a channel skips, are not sent again to correct an outdated copy.
   const lacksChanges = listed.changes < (old?.changes ?? 0)
   const mayBeStale = listed.kind === 'channel' || lacksChanges
   let lastMessage = preview && !mayBeStale ? await putMessage(tx, preview) : preview
   if (isForged && (old?.lastMessage?.seq ?? 0) >= listed.first) lastMessage = old?.lastMessage
   await expireBefore(tx, id, listed.first)
+  if (old && (listed.clearedUpTo ?? -1) > (old.clearedUpTo ?? -1))
+    await deleteUpTo(tx, id, listed.clearedUpTo!)
   let row: Conversation = {
     ...withListed(old ?? newConversation(id, listed.peer), { ...listed, lastMessage }),
     generation,
@@ -140,6 +141,7 @@ async function mergeEntry(
   const needsCorrection =
     row.unread > 0 || (lastMessage && isControl(lastMessage) && row.last !== old?.last)
   if (row.encrypted && needsCorrection) row = await withStoredMessages(tx, row, me)
+  row = await withQueuedEdits(tx, row)
   await tx.conversations.put(row)
   if (!old || old.left)
     tx.updates.push({ type: 'conversation', event: { type: 'added', conversation: row } })

@@ -11,6 +11,7 @@ import { needsRole, type Conversation } from '../records.js'
 import type { ListResponse, RestClient } from '../rest.js'
 import type { Store, StoreUpdate } from '../store.js'
 import type { ConversationFilter } from '../types.js'
+import { toRequest } from './edits.js'
 import { filterQuery } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 import type { ListContext, MergedEntry } from './store.js'
@@ -21,6 +22,8 @@ export type ListRequest =
   /** `page` is the number of pages that the view has seen. */
   | { kind: 'page'; filter: ConversationFilter; page: number }
   | { kind: 'unread' }
+  /** The store has edits of entries that wait to be sent. */
+  | { kind: 'edits' }
   /** A call has fetched and stored these entries by itself. */
   | { kind: 'merged'; entries: MergedEntry[] }
 
@@ -35,7 +38,7 @@ type Work =
   | { kind: 'changes' }
   | { kind: 'entry'; id: ConversationId; reason: Reason }
   | { kind: 'role'; id: ConversationId }
-  | Extract<ListRequest, { kind: 'page' | 'unread' }>
+  | Extract<ListRequest, { kind: 'page' | 'unread' | 'edits' }>
 
 interface Task {
   key: string
@@ -46,7 +49,7 @@ interface Task {
   isCovered?: boolean
 }
 
-const PRIORITIES: Work['kind'][] = ['changes', 'entry', 'page', 'unread', 'role']
+const PRIORITIES: Work['kind'][] = ['edits', 'changes', 'entry', 'page', 'unread', 'role']
 const TASKS_MAX = 200
 /** Entries, or roles, that are fetched at the same time. */
 const REQUESTS_MAX = 4
@@ -89,7 +92,10 @@ export class ListSync {
   constructor(
     private readonly me: string,
     private readonly store: Store,
-    private readonly rest: Pick<RestClient, 'conversations' | 'conversation' | 'unread' | 'group'>,
+    private readonly rest: Pick<
+      RestClient,
+      'conversations' | 'conversation' | 'unread' | 'group' | 'call'
+    >,
     private readonly listener: ListListener,
   ) {}
 
@@ -120,12 +126,13 @@ export class ListSync {
   /** Asks for the changes of the list, or on a new device for its first page. */
   sync(): void {
     this.#isStarted = true
+    this.#add({ kind: 'edits' })
     this.#add({ kind: 'changes' })
   }
 
   request(request: ListRequest): void {
     if (request.kind === 'entry') this.fetchEntry(request.id, 'shown')
-    else if (request.kind === 'page') this.#add(request)
+    else if (request.kind === 'page' || request.kind === 'edits') this.#add(request)
     else if (request.kind === 'merged') this.#onMerged(request.entries)
     else if (this.#isUnreadStale) this.#add(request, this.#unreadAt + UNREAD_INTERVAL_MS)
   }
@@ -154,7 +161,7 @@ export class ListSync {
     const queued = this.#tasks.get(key)
     if (queued) {
       if (rankOf(work) >= rankOf(queued.work)) queued.work = work
-    } else if (this.#tasks.size < TASKS_MAX || work.kind === 'changes') {
+    } else if (this.#tasks.size < TASKS_MAX || isEssential(work)) {
       this.#tasks.set(key, { key, work, attempts: 0, notBefore })
     } else if (rankOf(work) > 0) {
       // The changes have what does not fit. A view repeats its request by itself.
@@ -213,7 +220,7 @@ export class ListSync {
   #onFailed(task: Task, error: unknown): void {
     const problem = error instanceof SynodError ? error.problem : undefined
     const isGivenUp =
-      problem?.retryable === false && task.attempts >= ATTEMPTS_MAX && task.work.kind !== 'changes'
+      problem?.retryable === false && task.attempts >= ATTEMPTS_MAX && !isEssential(task.work)
     if (isGivenUp || !this.listener.isConnected()) return
     const backoff = Math.min(RETRY_MS_MAX, RETRY_INITIAL_MS * 2 ** task.attempts)
     this.#retry(task, Math.max(backoff, problem?.retryAfter ?? 0))
@@ -231,6 +238,8 @@ export class ListSync {
     const { work } = task
     const list = await this.store.listState()
     switch (work.kind) {
+      case 'edits':
+        return this.#sendEdits(isStale)
       case 'changes':
         return this.#catchUp(task, list, isStale)
       case 'entry': {
@@ -253,6 +262,25 @@ export class ListSync {
         return this.#fetchUnread(isStale)
       case 'role':
         return this.#fetchRole(work.id, isStale)
+    }
+  }
+
+  /** Sends the queued edits one by one, in order. If one may succeed later, this throws and the rest wait. */
+  async #sendEdits(isStale: () => boolean): Promise<void> {
+    for (const edit of await this.store.entryEdits()) {
+      if (isStale()) return
+      const problem = await this.rest.call(...toRequest(edit)).then(
+        () => undefined,
+        (error: unknown) => {
+          if (error instanceof SynodError && isRefusal(error)) return error.problem
+          throw error
+        },
+      )
+      const updates = await this.store.completeEdit(edit.id, problem)
+      this.#isUnreadStale = true
+      // The entry undoes an edit that was refused.
+      if (problem) this.fetchEntry(edit.conversation, 'changed')
+      this.listener.onStoreChanged(updates)
     }
   }
 
@@ -360,6 +388,16 @@ export class ListSync {
     await this.store.saveRole(id, channel, lastKnownChange(row))
     this.listener.onStoreChanged([])
   }
+}
+
+/** Whether the cluster has answered that it will not do this. */
+function isRefusal({ status, problem }: SynodError): boolean {
+  return status !== undefined && status !== 401 && !problem.retryable && !problem.unknown
+}
+
+/** Whether nothing would ask for this work again, so that it must not be dropped. */
+function isEssential({ kind }: Work): boolean {
+  return kind === 'changes' || kind === 'edits'
 }
 
 function keyOf(work: Work): string {

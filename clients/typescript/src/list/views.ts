@@ -12,7 +12,7 @@ import type {
   Loadable,
   UnreadSnapshot,
 } from '../types.js'
-import { FILTER_FIELDS, filterQuery } from './keys.js'
+import { FILTER_FIELDS, filterQuery, hasDraft } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 
 /** A window that lacks no more rows than this is not worth a request. */
@@ -94,8 +94,7 @@ export function conversationWindow(
     const written = new Set(outbox.messages.map(({ conversation }) => conversation))
     return {
       conversations: [...window, ...beyond].filter(
-        ({ id, peer, last, draft }) =>
-          peer.kind === 'group' || last > 0 || draft || written.has(id),
+        (row) => row.peer.kind === 'group' || row.last > 0 || hasDraft(row) || written.has(row.id),
       ),
       pending: outbox.messages.filter(({ relation }) => !relation).map(toPending),
       loading: !isReady || isFetching || isFetchingPinned,

@@ -63,6 +63,11 @@ export class Profiles {
     return this.#host.cache.observe(userId)
   }
 
+  /** Asks the cluster for a user's profile now. Rejects with `no_such_user`. */
+  async get(userId: string): Promise<User> {
+    return this.#host.rest.call('GET', `/v1/users/${pathSegment('userId', userId)}`)
+  }
+
   /** Fetches an observed profile again, within ten seconds, or at once if it lacks `custom`. Call it when a user is shown prominently. */
   refresh(userId: string): void {
     this.#host.cache.refresh(userId)

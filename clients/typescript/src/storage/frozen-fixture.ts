@@ -147,7 +147,7 @@ async function writeEncrypted(
   const toAnna = direct('anna')
   const ben = await signIn('ben')
   const first = await signIn('anna')
-  await ben.encrypt(toAnna)
+  await ben.encryption.enable(toAnna)
   await ben.send(toAnna, 'before this device')
   const anna = await signIn('anna', storage)
   const view = () => anna.timeline(BEN).load()
@@ -156,18 +156,18 @@ async function writeEncrypted(
     (await view()).messages.map(({ encryption }) => encryption),
   ).toContain('before')
   const own = await anna.send(BEN, 'draft', { custom: { order: 1 } })
-  await anna.edit(own, 'final')
+  await anna.messages.edit(own, 'final')
   await ben.send(toAnna, 'reply', { thread: own.seq })
   await eventually(
     async () =>
       (await ben.timeline(toAnna).load()).messages.find(({ seq }) => seq === own.seq)?.text,
   ).toBe('final')
-  await ben.react(own, '👍')
+  await ben.messages.react(own, '👍')
   await eventually(async () => (await view()).conversation.last).toBe(node.log.messages.length)
   await first.identity.approve((await anna.identity.refresh()).approvalCode!)
   await anna.identity.approved()
-  const safetyNumber = (await anna.safetyNumber(BEN))!
-  await anna.verify(BEN, safetyNumber)
+  const safetyNumber = (await anna.encryption.safetyNumber(BEN))!
+  await anna.encryption.verify(BEN, safetyNumber)
   node.isQuotaUsed = true
   const recoveryKey = await anna.keyBackup.create()
   await anna.keyBackup.wouldLoseHistory()
@@ -273,7 +273,7 @@ async function writeUnencrypted(store: Store): Promise<void> {
   )
   await store.saveUploadState('queued', 0, { at: '/v1/uploads/1', key: '' })
   await store.enqueueOp({ id: 'operation', conversation, seq: 2, kind: 'react', text: '👀' })
-  await store.saveDraft(conversation, TEAM, 'unfinished')
+  await store.saveDraft(conversation, TEAM, { text: 'unfinished' })
   await store.cacheFile(FILE_URI, new Blob(['cached'], { type: 'text/plain' }), at)
   await store.profiles.put('anna', [
     { userId: 'ben', profile: { userId: 'ben', displayName: 'Ben', avatar: 'v1' }, fetchedAt: at },

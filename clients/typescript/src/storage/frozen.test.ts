@@ -236,7 +236,7 @@ describe.each(FILES)('%s', (name) => {
         replyCounts: { [messages[1]!.seq]: 1 },
       })
       if (!hasOldGroups)
-        expect((await client.verifications(BEN).load()).members).toMatchObject([
+        expect((await client.encryption.verifications(BEN).load()).members).toMatchObject([
           { userId: 'ben', state: 'verified' },
         ])
       expect(await client.keyBackup.load()).toMatchObject({
@@ -248,7 +248,7 @@ describe.each(FILES)('%s', (name) => {
         'image',
       )
       if (!storage.skipsFileCache)
-        expect(await (await client.download(FILE_URI)).text()).toBe('cached')
+        expect(await (await client.files.download(FILE_URI)).text()).toBe('cached')
     })
 
     test('the session, the outbox and the key backup continue', async () => {

@@ -12,7 +12,9 @@
   const readUnread = observe(untrack(() => chat.client.unread))
   const unread = $derived({ count: readUnread().messages, capped: readUnread().capped })
   const title = $derived(
-    chat.open ? t('app.titleOpen', { conversation: chat.titleOf(chat.open) }) : t('app.title'),
+    chat.current.conversation
+      ? t('app.titleOpen', { conversation: chat.titles.of(chat.current.conversation) })
+      : t('app.title'),
   )
   const badge = $derived(unread.count)
 

@@ -3,47 +3,108 @@
   open conversation, side by side if there is room. It fills its parent.
 -->
 <script lang="ts">
-  import { untrack } from 'svelte'
+  import { onMount, untrack } from 'svelte'
   import type { Chat } from './chat.svelte'
   import Avatar from './common/Avatar.svelte'
   import Slot from './common/Slot.svelte'
-  import ConversationView from './conversation/ConversationView.svelte'
-  import BackupDialog from './encryption/BackupDialog.svelte'
+  import Lazy from './common/Lazy.svelte'
   import { formatProblem } from './format'
   import { t } from './i18n'
-  import JoinDialog from './invitations/JoinDialog.svelte'
+  import { describeKeys, runShortcut } from './keyboard/shortcuts'
+  import { conversationView, dialogs, preloadModules } from './lazy-modules'
   import { setPeople } from './people/people.svelte'
   import Sidebar from './sidebar/Sidebar.svelte'
 
   const { chat }: { chat: Chat } = $props()
   setPeople(untrack(() => chat.people))
   const hasList = $derived(chat.host.kind !== 'conversation')
+  const isPage = $derived(chat.host.kind === 'page')
+  /** By then the first screen has its data, even if the user has not moved yet. */
+  const PRELOAD_DELAY_MS = 3_000
+  let root: HTMLElement
+
+  function closeDialog() {
+    chat.dialog = undefined
+  }
+
+  /** Inside an application's page, the keys are the application's unless the chat has the focus. */
+  function onKeydown(event: KeyboardEvent) {
+    if (isPage || event.composedPath().includes(root)) runShortcut(chat, event)
+  }
+
+  onMount(() => {
+    // An element has no service worker, so it must have its modules before the network fails.
+    if (!isPage) return preloadModules()
+    const listening = new AbortController()
+    for (const type of ['pointermove', 'pointerdown', 'keydown'])
+      addEventListener(type, preloadModules, { once: true, signal: listening.signal })
+    const timer = setTimeout(preloadModules, PRELOAD_DELAY_MS)
+    return () => {
+      listening.abort()
+      clearTimeout(timer)
+    }
+  })
 </script>
 
-<div class="chat">
-  <div class="page" class:reading={chat.open} class:single={!hasList}>
-    {#if chat.suspended && chat.connection.error}<p class="suspended problem" role="alert">
-        {formatProblem(chat.connection.error.problem)}
+<svelte:window onkeydown={onKeydown} />
+
+<div class="chat" bind:this={root}>
+  <div class="page" class:reading={chat.current.conversation} class:single={!hasList}>
+    {#if chat.connection.suspended && chat.connection.state.error}<p
+        class="suspended problem"
+        role="alert"
+      >
+        {formatProblem(chat.connection.state.error.problem)}
       </p>{/if}
     {#if hasList}<Sidebar {chat} />{/if}
     <div class="content">
-      {#if chat.open}
-        {#key chat.open.id}<ConversationView {chat} conversation={chat.open} />{/key}
-      {:else if !chat.selected}
+      {#if chat.current.conversation}
+        <Lazy source={conversationView} close={() => chat.show(undefined)}>
+          {#snippet children({ default: ConversationView })}
+            {#key chat.current.conversation?.id}<ConversationView
+                {chat}
+                conversation={chat.current.conversation!}
+              />{/key}
+          {/snippet}
+        </Lazy>
+      {:else if !chat.current.selected}
         <div class="empty" part="empty">
           <Slot name="empty">
             <Avatar user={chat.me} size="large" />
             <h1>{t('app.greeting', { name: chat.nameOf(chat.me) })}</h1>
             <p class="soft">{t('app.chooseConversation')}</p>
+            <button class="small soft" onclick={() => (chat.dialog = 'shortcuts')}>
+              {t('shortcuts.title')} <kbd class="key" dir="ltr">{describeKeys('help')}</kbd>
+            </button>
           </Slot>
         </div>
       {/if}
     </div>
   </div>
 </div>
-{#if chat.invitation}{#key chat.invitation}<JoinDialog {chat} token={chat.invitation} />{/key}{/if}
-<BackupDialog {chat} />
-<p class="sr-only" role="status">{chat.announcement}</p>
+{#if chat.invitation || chat.dialog || chat.backup.isDialogOpen}
+  <Lazy source={dialogs} close={closeDialog}>
+    {#snippet children({
+      BackupDialog,
+      JoinDialog,
+      NewConversation,
+      Settings,
+      ShortcutsDialog,
+      Switcher,
+    })}
+      {#if chat.invitation}{#key chat.invitation}<JoinDialog
+            {chat}
+            token={chat.invitation}
+          />{/key}{/if}
+      {#if chat.dialog === 'new'}<NewConversation {chat} close={closeDialog} />
+      {:else if chat.dialog === 'settings'}<Settings {chat} close={closeDialog} />
+      {:else if chat.dialog === 'switcher'}<Switcher {chat} close={closeDialog} />
+      {:else if chat.dialog === 'shortcuts'}<ShortcutsDialog {chat} close={closeDialog} />{/if}
+      <BackupDialog {chat} />
+    {/snippet}
+  </Lazy>
+{/if}
+<p class="sr-only" role="status">{chat.notices.announcement}</p>
 
 <style>
   .chat {

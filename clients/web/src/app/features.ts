@@ -1,6 +1,6 @@
 // The parts of the interface that an application can switch off, with the elements' attribute `hide`.
 // `elements/index.d.ts` describes each. Those that are also capabilities are hidden wherever the
-// cluster would refuse them; see `Chat.can`.
+// cluster would refuse them; see `Access.can`.
 
 import type * as api from '../../elements/index'
 
@@ -11,7 +11,12 @@ const FEATURES: Record<Feature, true> = {
   post: true,
   attach: true,
   voice: true,
+  emoji: true,
+  mention_all: true,
+  'link-preview': true,
   react: true,
+  copy: true,
+  pin: true,
   reply: true,
   thread: true,
   forward: true,

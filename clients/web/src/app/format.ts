@@ -11,7 +11,8 @@ import {
 } from '@synod/sdk'
 import { safeFileName } from '../ui/download'
 import { isTextKey, t } from './i18n'
-import { plainText, type UserNames } from './message/markup'
+import type { UserNames } from './message/markup'
+import { previewText } from './message/preview-text'
 import type { UnreadCount } from './sidebar/inbox'
 
 /** Returns a function that gives the format for the language of the texts. Creating one is slow, so it is kept. */
@@ -157,7 +158,8 @@ function contentSummary(
   if (!text && !uris[0] && custom) return t('preview.custom')
   if (!text && uris[0] && mediaInfo(uris[0]).voice) return t('voice.note')
   return (
-    plainText({ text, mentions }, names) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
+    previewText({ text, mentions }, names) ||
+    (uris[0] ? fileMetadata(uris[0], attachments).name : '')
   )
 }
 
@@ -205,6 +207,10 @@ export const cleanFileName = (name: string): string =>
 function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1)
 }
+
+/** Returns which of six colours, from 0, belongs to a user's id or a group's title. */
+export const hueOf = (name: string): number =>
+  [...name].reduce((sum, char) => (sum * 31 + char.codePointAt(0)!) % 997, 7) % 6
 
 /** Wraps text in Unicode isolates, so that a right-to-left name cannot reorder the sentence around it. */
 export const isolate = (text: string): string => `\u2068${text}\u2069`

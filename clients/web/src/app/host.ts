@@ -21,7 +21,7 @@ export interface Host {
   readonly hidden?: readonly Feature[]
   /** The list shows only the groups with this tag. Reactive. */
   readonly tag?: string | undefined
-  /** The user wants to open a conversation, or none. A host that agrees calls `Chat.select` at once. */
+  /** The user wants to open a conversation, or none. A host that agrees calls `chat.current.select` at once. */
   navigate(peer: Peer | undefined, options: { replace: boolean }): void
   /** Returns the URL of a conversation. */
   linkTo?(peer: Peer): string

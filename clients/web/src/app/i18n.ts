@@ -1,11 +1,11 @@
 // The texts of the chat page.
 
-import { createTranslator } from '../i18n'
+import { createTranslator, type Catalogue } from '../i18n'
 import english from './locales/en.json'
 
 export const t = createTranslator(
   english,
-  import.meta.glob('./locales/*.json', { eager: true, import: 'default' }),
+  import.meta.glob<Catalogue>(['./locales/*.json', '!./locales/en.json'], { import: 'default' }),
 )
 
 /** Returns whether the catalogue has a key that was computed from outside data. */

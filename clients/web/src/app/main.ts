@@ -5,16 +5,21 @@ import { createClient } from '@synod/sdk'
 import { signInWithDemoLink } from '../demo'
 import App from './App.svelte'
 import { t } from './i18n'
+import { conversationView } from './lazy-modules'
 import { createPageChat } from './page'
 import '../ui/page.css'
 
-Object.assign(document.documentElement, t.locale)
+const language = t
+  .useBrowserLanguage()
+  .then(() => Object.assign(document.documentElement, t.locale))
 const target = document.getElementById('app')!
 try {
   const client = await createClient({ url: location.origin })
+  await language
   await signInWithDemoLink(client, t('signIn.demoDevice'))
   const chat = createPageChat(client)
-  await chat.ready
+  // A link to a conversation shows it at once, and not after an empty pane.
+  await Promise.all([chat.inbox.ready, chat.me && chat.current.selected && conversationView.load()])
   mount(App, { target, props: { chat } })
 } catch (error) {
   console.error('synod: cannot start the app', error)

@@ -20,7 +20,7 @@ export function createPageChat(client: Client): Chat {
   })
   function followUrl() {
     chat.invitation = invitationToken(location.hash)
-    chat.select(parsePeer(location.hash))
+    chat.current.select(parsePeer(location.hash))
   }
   chat.notifications = new Notifications(chat)
   addEventListener('hashchange', followUrl)

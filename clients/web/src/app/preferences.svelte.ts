@@ -9,6 +9,10 @@ const DEFAULTS = {
   dismissedPrompt: '',
   /** This browser created the backup, and the user has not confirmed saving its recovery key. */
   recoveryKeyUnsaved: false,
+  /** The emoji that the user chose last, newest first. */
+  recentEmoji: [] as string[],
+  /** From 1 for light to 5 for dark; 0 for none. */
+  skinTone: 0,
 }
 type Values = typeof DEFAULTS
 

@@ -7,6 +7,7 @@ import { t } from './text'
 import '../ui/page.css'
 import './console.css'
 
+await t.useBrowserLanguage()
 Object.assign(document.documentElement, t.locale)
 const link = await redeemDemoLink<{ token?: string }>()
 mount(App, { target: document.getElementById('app')!, props: { demoToken: link?.token } })

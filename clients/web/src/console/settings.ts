@@ -20,6 +20,7 @@ export const SETTINGS: Record<SettingName, Setting> = {
   open_registration: SWITCH,
   user_search: SWITCH,
   push_content: SWITCH,
+  link_previews: SWITCH,
   start_direct: { choices: ['anyone', 'contacts', 'backend'] },
   create_group: { choices: ['anyone', 'backend'] },
   set_profile: { choices: ['anyone', 'backend'] },

@@ -5,7 +5,7 @@ import english from './locales/en.json'
 
 export const t = createTranslator(
   english,
-  import.meta.glob<Catalogue>('./locales/*.json', { eager: true, import: 'default' }),
+  import.meta.glob<Catalogue>(['./locales/*.json', '!./locales/en.json'], { import: 'default' }),
 )
 
 export const TIME_UNITS = { second: 1, minute: 60, hour: 3_600, day: 86_400 }

@@ -40,6 +40,17 @@
     bell: 'M4.5 17h15l-1.5-3v-4a6 6 0 0 0-12 0v4zM10 20.5h4',
     muted: 'M4.5 17h15l-1.5-3v-4a6 6 0 0 0-12 0v4zM10 20.5h4M3 3l18 18',
     paused: 'M9 6v12M15 6v12',
+    reply: 'M10 5l-7 6.5 7 6.5M3 11.5h10a8 8 0 0 1 8 8',
+    trash: 'M4.5 7h15M9.5 7V4h5v3M6.5 7l1 13h9l1-13M10 11v5.5M14 11v5.5',
+    flag: 'M5.5 21V4M5.5 4.5H19l-2.5 4.5 2.5 4.5H5.5',
+    smile: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18zM8.3 14a4.3 4.3 0 0 0 7.4 0M9 9.5v.5M15 9.5v.5',
+    search: 'M10.5 17a6.5 6.5 0 1 0 0-13 6.5 6.5 0 0 0 0 13zM15.5 15.5L20 20',
+    archive: 'M3.5 5h17v4h-17zM5 9v10h14V9M10 13h4',
+    unread: 'M13 5H4v15l4-4h12v-5M18.5 8a2.5 2.5 0 1 0 0-5 2.5 2.5 0 0 0 0 5z',
+    keyboard: 'M3 6h18v12H3zM7 10h.01M10.3 10h.01M13.7 10h.01M17 10h.01M8 14.5h8',
+    list: 'M9 7h11M9 12h11M9 17h11M4.5 7h.01M4.5 12h.01M4.5 17h.01',
+    previous: 'M5 15l7-7 7 7',
+    next: 'M5 9l7 7 7-7',
     unlocked: 'M6 11h12v9H6zM8.5 11V7.5a3.5 3.5 0 0 1 6.8-1.2',
     down: 'M12 5v14M6 13l6 6 6-6',
     queued: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18zM12 7v5l3 2',
@@ -51,12 +62,26 @@
     failed: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18zM12 7.5v5.5M12 16.5h.01',
   }
   export type Name = keyof typeof PATHS
+  /** These point along the direction of writing. */
+  const DIRECTIONAL: Name[] = ['back', 'send', 'reply', 'forward']
 </script>
 
 <script lang="ts">
   const { name, size = 20 }: { name: Name; size?: number } = $props()
 </script>
 
-<svg width={size} height={size} viewBox="0 0 24 24" aria-hidden="true">
+<svg
+  class:directional={DIRECTIONAL.includes(name)}
+  width={size}
+  height={size}
+  viewBox="0 0 24 24"
+  aria-hidden="true"
+>
   <path d={PATHS[name]} />
 </svg>
+
+<style>
+  .directional:dir(rtl) {
+    scale: -1 1;
+  }
+</style>

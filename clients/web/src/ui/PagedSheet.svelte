@@ -27,6 +27,10 @@
   const pages = $state<{ open: OpenPage | undefined }>({ open: undefined })
   setPages(pages)
 
+  let sheet: Sheet
+
+  export const dismiss = () => sheet.dismiss()
+
   async function back() {
     const row = pages.open?.row
     pages.open = undefined
@@ -36,6 +40,7 @@
 </script>
 
 <Sheet
+  bind:this={sheet}
   title={pages.open?.title ?? title}
   {close}
   back={pages.open && { label: backLabel, go: back }}

@@ -75,9 +75,6 @@
   .back {
     margin-inline: -0.6rem 0.3rem;
   }
-  .back:dir(rtl) {
-    scale: -1 1;
-  }
   .tall {
     margin-top: 7dvh;
     scroll-padding-top: 4.5rem;

@@ -1,8 +1,9 @@
 <!-- One subject of a `PagedSheet`: a row in its overview, and a page whose children exist only while it is open. -->
 <script lang="ts">
   import type { Snippet } from 'svelte'
-  import Icon, { type Name } from './Icon.svelte'
+  import type { Name } from './Icon.svelte'
   import { getPages } from './PagedSheet.svelte'
+  import SheetRow from './SheetRow.svelte'
 
   /** `value` is the current setting in a word or two, shown in the row. */
   const {
@@ -23,18 +24,13 @@
   })
 </script>
 
-<button
-  class="sheet-row"
-  bind:this={row}
-  onclick={(event) => {
-    pages.open = { title, row: event.currentTarget }
-  }}
->
-  <Icon name={icon} />
-  <span class="title">{title}</span>
-  <span class="cut small soft">{value}</span>
-  <span class="arrow soft"><Icon name="back" size={16} /></span>
-</button>
+<SheetRow
+  bind:element={row}
+  {title}
+  {icon}
+  {value}
+  onclick={() => (pages.open = { title, row: row! })}
+/>
 {#if row && pages.open?.row === row}
   <div
     class="sheet-page"
@@ -48,33 +44,6 @@
 {/if}
 
 <style>
-  button {
-    display: flex;
-    align-items: center;
-    gap: 0.8rem;
-    width: calc(100% + 1rem);
-    min-height: 2.9rem;
-    margin-inline: -0.5rem;
-    padding-inline: 0.5rem;
-    text-align: start;
-  }
-  button > :global(svg) {
-    color: var(--accent);
-  }
-  .title {
-    flex: 1 0 auto;
-  }
-  .arrow:dir(ltr) {
-    scale: -1 1;
-  }
-  :global(.section) + button,
-  button + :global(.section) {
-    margin-top: 0.8rem;
-  }
-  button + :global(.section) {
-    padding-top: 1rem;
-    border-top: 1px solid var(--line);
-  }
   .sheet-page {
     display: grid;
     grid-template-columns: minmax(0, 1fr);

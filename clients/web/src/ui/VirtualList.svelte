@@ -1,4 +1,4 @@
-<!-- A list of rows of equal height, inside an element that scrolls. Only the rows in view are rendered. -->
+<!-- A list of rows of equal height, inside an element that scrolls. Only the rows in view are rendered. The arrow keys move between them. -->
 <script lang="ts" generics="Item">
   import { untrack, type Snippet } from 'svelte'
   import { renderedIndexes, shiftAt, type RowRange } from './visible-rows'
@@ -37,6 +37,15 @@
   )
 
   const rowHeightPx = () => rowHeightEm * parseFloat(getComputedStyle(list).fontSize)
+
+  function onKeydown(event: KeyboardEvent & { currentTarget: HTMLElement }) {
+    const { key, currentTarget: item, altKey, ctrlKey, metaKey } = event
+    // The neighbours of the focused row are always rendered.
+    const next = { ArrowDown: item.nextElementSibling, ArrowUp: item.previousElementSibling }[key]
+    if (!next || altKey || ctrlKey || metaKey) return
+    event.preventDefault()
+    next.querySelector<HTMLElement>('a, button')?.focus()
+  }
 
   function measure() {
     // A hidden list keeps its rows, and so its place.
@@ -81,7 +90,9 @@
 
 <ul bind:this={list} aria-label={label} style:height="{items.length * rowHeightEm}em">
   {#each rendered as { index, key, item } (key)}
+    <!-- svelte-ignore a11y_no_noninteractive_element_interactions (the keys are pressed on the row's link or button) -->
     <li
+      onkeydown={onKeydown}
       aria-posinset={index + 1}
       aria-setsize={hasMore ? -1 : items.length}
       style:top="{index * rowHeightEm}em"

@@ -15,7 +15,7 @@
   async function submit(event: SubmitEvent) {
     event.preventDefault()
     busy = true
-    problem = await chat.attempt(() =>
+    problem = await chat.notices.attempt(() =>
       registering ? register() : chat.client.signIn(user.trim(), password, device()),
     )
     busy = false

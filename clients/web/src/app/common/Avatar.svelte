@@ -1,6 +1,6 @@
 <!-- A user's picture, or an initial on a colour derived from the id or title, with an online indicator. -->
 <script lang="ts">
-  import { initial } from '../format'
+  import { hueOf, initial } from '../format'
   import { getPeople } from '../people/people.svelte'
 
   interface Props {
@@ -22,9 +22,7 @@
     size = 'medium',
   }: Props = $props()
   const people = getPeople()
-  const hue = $derived(
-    [...(user ?? name)].reduce((sum, char) => (sum * 31 + char.codePointAt(0)!) % 6, 7),
-  )
+  const hue = $derived(hueOf(user ?? name))
   const url = $derived(user ? people.avatarUrl(user) : picture)
   $effect(() => {
     if (user) people.loadAvatar(user)

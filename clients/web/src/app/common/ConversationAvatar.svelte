@@ -3,6 +3,7 @@
   import type { ComponentProps } from 'svelte'
   import type { Conversation } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
+  import { counterpartOf } from '../state/access.svelte'
   import Avatar from './Avatar.svelte'
 
   interface Props extends Pick<ComponentProps<typeof Avatar>, 'size' | 'online'> {
@@ -10,13 +11,13 @@
     conversation: Conversation
   }
   const { chat, conversation, ...rest }: Props = $props()
-  const user = $derived(conversation.avatar ? undefined : chat.counterpartOf(conversation))
+  const user = $derived(conversation.avatar ? undefined : counterpartOf(conversation))
   $effect(() => chat.people.loadGroupAvatar(conversation))
 </script>
 
 <Avatar
   {user}
-  name={chat.titleOf(conversation)}
+  name={chat.titles.of(conversation)}
   group={!user}
   picture={chat.people.groupAvatarUrl(conversation)}
   {...rest}

@@ -11,14 +11,14 @@
   }
   const { chat, conversation, withMembers = false }: Props = $props()
   const { peer } = $derived(conversation)
-  const chosen = $derived(chat.chosenTitleOf(conversation))
-  const members = $derived(withMembers && !chosen ? chat.membersBesideTitleOf(conversation) : '')
+  const chosen = $derived(chat.titles.chosen(conversation))
+  const members = $derived(withMembers && !chosen ? chat.titles.membersBeside(conversation) : '')
 </script>
 
 {#if peer.kind === 'direct' && !chosen}
   <UserName user={peer.name} />
 {:else}
-  <bdi>{chosen ?? chat.titleOf(conversation)}</bdi>
+  <bdi>{chosen ?? chat.titles.of(conversation)}</bdi>
   {#if members}<span class="soft">· <bdi>{members}</bdi></span>{/if}
 {/if}
 

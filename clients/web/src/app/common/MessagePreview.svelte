@@ -1,4 +1,4 @@
-<!-- A one-line, truncated "sender: text" preview. Each part has its own text direction. -->
+<!-- A one-line, truncated "sender: text" preview. The name and the text have their own directions, and the colon between them that of the page. -->
 <script lang="ts">
   import Icon from '../../ui/Icon.svelte'
   import { t } from '../i18n'
@@ -14,10 +14,9 @@
 
 <span class="line" class:warning={isWarning}>
   {#if isWarning}<Icon name="warning" size={14} />{/if}
-  {#if who}<bdi class="cut">{t('preview.sender', { name: who })}</bdi>{/if}<span
-    class="cut"
-    dir="auto"
-  >
+  {#if who}<bdi class="cut">{who}</bdi><span class="separator">
+      {t('preview.separator')}
+    </span>{/if}<span class="cut" dir="auto">
     {what}
   </span>
 </span>
@@ -38,6 +37,9 @@
   bdi {
     flex: none;
     max-width: 60%;
+  }
+  .separator {
+    flex: none;
     white-space: pre;
   }
 </style>

@@ -7,7 +7,8 @@
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { matchPeople } from '../people/matching'
-  import PeopleList, { moveActive } from '../people/PeopleList.svelte'
+  import Options, { moveActive } from '../../ui/Options.svelte'
+  import PersonOption from '../people/PersonOption.svelte'
   import { ConversationSearch } from './conversation-search.svelte'
   import SearchMore from './SearchMore.svelte'
   import UserName from './UserName.svelte'
@@ -87,7 +88,7 @@
   async function search(wanted: string) {
     if (result?.query === wanted && !result.problem) return
     let users: FoundUsers | undefined
-    const problem = await chat.attempt(async () => {
+    const problem = await chat.notices.attempt(async () => {
       users = await chat.client.profiles.findUsers(wanted, { limit: OPTIONS_MAX })
       isExactOnly = !users.searchEnabled
     })
@@ -106,7 +107,7 @@
     for (const term of terms.slice(0, PASTED_MAX)) {
       const exists =
         contacts.includes(term) ||
-        (await chat.client.getUser(term).then(
+        (await chat.client.profiles.get(term).then(
           ({ userId }) => userId === term,
           () => false,
         ))
@@ -182,13 +183,15 @@
       {/each}
     </ul>
   {/if}
-  {#if options.length > 0}<PeopleList
+  {#if options.length > 0}<Options
       id="{id}-list"
       label={t('picker.options')}
-      users={options}
+      {options}
       {active}
       {choose}
-    />{/if}
+    >
+      {#snippet row(user)}<PersonOption {user} among={options} />{/snippet}
+    </Options>{/if}
   <p id="{id}-status" class="small soft" role="status">
     {status}
     {query && isExactOnly ? t('picker.exactOnly') : ''}

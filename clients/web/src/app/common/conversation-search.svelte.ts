@@ -13,7 +13,7 @@ export class ConversationSearch {
   readonly #chat: Chat
   readonly #query: () => string
   readonly #snapshot = $derived.by(() =>
-    observe(this.#chat.client.conversationList({ tag: this.#chat.host.tag })),
+    observe(this.#chat.client.inbox.list({ tag: this.#chat.host.tag })),
   )
   /** The cluster's pages so far, as one result. */
   #found = $state.raw<FoundConversations>()
@@ -63,7 +63,7 @@ export class ConversationSearch {
     const found = new Map(this.#found?.conversations.map((row) => [row.id, row]))
     // The rows of `recent` stay current, and the cluster's do not.
     const recent = this.recent.filter(
-      (row) => found.delete(row.id) || containsText(this.#chat.searchableTitleOf(row), query),
+      (row) => found.delete(row.id) || containsText(this.#chat.titles.searchable(row), query),
     )
     return [...recent, ...found.values()]
   })
@@ -80,7 +80,7 @@ export class ConversationSearch {
     this.#isAsking = true
     const query = this.#query()
     const [page, byId] = await Promise.all([
-      client.findConversations(query, { tag: host.tag, after: earlier?.next ?? undefined }),
+      client.inbox.find(query, { tag: host.tag, after: earlier?.next ?? undefined }),
       earlier ? undefined : this.#findByUserId(query.replace(/^@/, '')),
     ]).catch(() => []) // `isIncomplete` tells the user.
     if (current !== this.#queries) return
@@ -97,6 +97,6 @@ export class ConversationSearch {
   async #findByUserId(id: string): Promise<Conversation | undefined> {
     const { client, people } = this.#chat
     if (!people.showsIds || !isValidId(id)) return undefined
-    return client.conversation(client.conversationId(direct(id)))
+    return client.inbox.get(client.conversationId(direct(id)))
   }
 }

@@ -1,5 +1,6 @@
 <!--
-  The message input. Drafts survive reloads and outages. Enter sends; Shift+Enter adds a line.
+  The message input. A draft keeps its text, files and quote across reloads and outages. Enter sends and
+  Shift+Enter adds a line, except on a touch screen, where Enter adds the line.
 -->
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
@@ -12,6 +13,13 @@
   } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import { onEscape } from '../../ui/escape'
+  import { isTouchScreen } from '../../ui/gestures'
+  import Lazy from '../common/Lazy.svelte'
+  import EmojiSuggestions from '../emoji/EmojiSuggestions.svelte'
+  import { dialogs } from '../lazy-modules'
+  import { mayEdit } from '../message/actions'
+  import { Caret, replaceText } from './caret.svelte'
+  import LinkPreviewTray from './LinkPreviewTray.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { editedMentions } from './edited-mentions'
   import FileTray from './FileTray.svelte'
@@ -26,6 +34,8 @@
   interface Props {
     chat: Chat
     conversation: Conversation
+    /** The messages of its log, among which it finds the one to quote or to edit. */
+    messages: Message[]
     replying: Message | undefined
     editing: Message | undefined
     sent: () => void
@@ -35,6 +45,7 @@
   let {
     chat,
     conversation,
+    messages,
     replying = $bindable(),
     editing = $bindable(),
     sent,
@@ -47,9 +58,17 @@
   /** Blur and unmount handlers run when `conversation` is already another one, or none. */
   const peer = untrack(() => conversation.peer)
   const threadKey = untrack(() => thread && `${conversation.id} ${thread}`)
-  let text = $state(
-    untrack(() => (threadKey ? (chat.threadDrafts.get(threadKey) ?? '') : conversation.draft)),
+  const threadDraft = untrack(() =>
+    threadKey ? chat.current.threadDrafts.get(threadKey) : undefined,
   )
+  let text = $state(untrack(() => (threadKey ? (threadDraft?.text ?? '') : conversation.draft)))
+  /** The `seq` of the message that a restored draft answers, which may be too old to be in the log; 0 for none. */
+  let restoredReplyTo = $state(
+    untrack(() => (threadKey ? threadDraft?.replyTo : conversation.draftReplyTo) ?? 0),
+  )
+  const replyTo = $derived(replying?.seq ?? restoredReplyTo)
+  /** The files that the stored draft has; undefined until they have been read. */
+  let savedFiles = $state.raw<FileToSend[]>()
   /** A restored draft, which has ids, until the user changes it. Members and names may load later. */
   let restored = $state(untrack(() => text))
   /** The draft, saved while a message is being edited. */
@@ -60,7 +79,14 @@
   let problem = $state('')
   let area = $state<HTMLTextAreaElement>()!
   let suggestions = $state<MentionSuggestions>()
+  let emojiSuggestions = $state<EmojiSuggestions>()
+  let previewTray = $state<LinkPreviewTray>()
+  /** The button at which the picker of emoji is open. */
+  let emojiAnchor = $state<HTMLElement>()
+  let voiceNote = $state.raw<FileToSend>()
+  const caret = new Caret(() => area)
   let picker = $state<HTMLInputElement>()!
+  let savedReplyTo = untrack(() => replyTo)
   let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(
     text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX,
@@ -69,8 +95,8 @@
   const isEncrypted = $derived(
     conversation.encrypted === true || conversation.encryptionRequested === true,
   )
-  const mayAttach = $derived(chat.can(conversation, 'attach'))
-  const mayRecord = $derived(mayAttach && chat.shows('voice') && canRecordVoice())
+  const mayAttach = $derived(chat.access.can(conversation, 'attach'))
+  const mayRecord = $derived(mayAttach && chat.access.shows('voice') && canRecordVoice())
   const empty = $derived(!text.trim() && (files.isEmpty || editing !== undefined))
 
   export function focus() {
@@ -90,22 +116,54 @@
   $effect(() => {
     if (restored && !editing) text = names.toNames(restored, suggestions?.mentionsIn(restored))
   })
+  $effect(() => {
+    const quoted = replying ?? messages.find(({ seq }) => seq === restoredReplyTo)
+    if (!quoted || !restoredReplyTo) return
+    replying = quoted
+    restoredReplyTo = 0
+  })
+
+  $effect(() => {
+    if (replyTo !== savedReplyTo || (savedFiles && files.items !== savedFiles)) untrack(saveDraft)
+  })
+
   onMount(() => {
     if (matchMedia('(hover: hover)').matches && chat.host.mayTakeFocus())
       area.focus({ preventScroll: true })
+    void restoreFiles()
     return () => {
-      if (saveTimer) {
-        clearTimeout(saveTimer)
-        saveDraft()
-      }
+      // A note that was neither sent nor discarded stays with the draft.
+      if (voiceNote) files.items = [...files.items, voiceNote]
+      if (saveTimer || voiceNote) saveDraft()
     }
   })
 
-  function saveDraft() {
-    saveTimer = undefined
-    if (threadKey) chat.threadDrafts.set(threadKey, savedDraft ?? names.toIds(text))
-    else void chat.client.saveDraft(peer, savedDraft ?? names.toIds(text))
+  async function restoreFiles() {
+    const hasStored = !threadKey && conversation.draftFiles
+    const stored = hasStored
+      ? await chat.client.inbox.draft(peer).catch(() => undefined)
+      : threadDraft
+    const kept = stored?.files ?? []
+    files.items = files.items.length > 0 ? [...kept, ...files.items] : kept
+    savedFiles = kept
   }
+
+  function saveDraft() {
+    clearTimeout(saveTimer)
+    saveTimer = undefined
+    savedReplyTo = replyTo
+    const draft = { text: savedDraft ?? names.toIds(text), replyTo }
+    const hasNewFiles = savedFiles !== undefined && files.items !== savedFiles
+    if (hasNewFiles) savedFiles = files.items
+    if (threadKey) chat.current.threadDrafts.set(threadKey, { ...draft, files: files.items })
+    else
+      chat.client.inbox
+        .saveDraft(peer, hasNewFiles ? { ...draft, files: files.items } : draft)
+        .catch(() => {
+          // The storage is full or closed. Sending reports that.
+        })
+  }
+
   function onInput() {
     restored = ''
     clearTimeout(saveTimer)
@@ -114,7 +172,7 @@
   }
   /** A reply joins the thread of the message that it answers, or starts one there. */
   function threadOf(repliedTo: Message | undefined) {
-    if (!chat.shows('thread')) return undefined
+    if (!chat.access.shows('thread')) return undefined
     return thread ?? repliedTo?.thread ?? repliedTo?.seq
   }
   function stopTyping() {
@@ -134,26 +192,28 @@
       .trimEnd()
       .replace(/^\s*\n/, '')
     const repliedTo = replying
+    const options = { replyTo, thread: threadOf(repliedTo), linkPreview: previewTray?.take() }
     const edited = editing
     const attached = editing ? [] : files.take()
     text = restored = ''
     names.clear()
     problem = ''
-    if (!edited && threadKey) chat.threadDrafts.delete(threadKey)
     cancel()
+    // Sending clears a conversation's draft only outside a thread.
+    if (!edited && options.thread) saveDraft()
     stopTyping()
     try {
       if (edited) return await saveEdit(edited, body)
       await chat.client.enqueue(peer, body, {
-        replyTo: repliedTo?.seq ?? 0,
-        thread: threadOf(repliedTo),
+        ...options,
         files: attached,
         mentions: suggestions?.mentionsIn(body),
+        mentionAll: suggestions?.mentionsAll(body),
       })
       sent()
     } catch (error) {
       if (error instanceof SynodError) {
-        chat.showError(error)
+        chat.notices.showError(error)
         if (!edited || !error.retryable) return
       } else {
         console.error('synod: the store write failed', error)
@@ -172,22 +232,43 @@
       ? undefined
       : editedMentions(message, body, suggestions?.mentionsIn(body) ?? [])
     return mentions
-      ? chat.client.updateMessage(message, { text: body, mentions })
-      : chat.client.edit(message, body)
+      ? chat.client.messages.update(message, { text: body, mentions })
+      : chat.client.messages.edit(message, body)
   }
   function cancel() {
-    replying = undefined
-    editing = undefined
+    replying = editing = undefined
+    restoredReplyTo = 0
+  }
+
+  const handleSuggestionKey = (event: KeyboardEvent) =>
+    suggestions?.handleKey(event) || emojiSuggestions?.handleKey(event)
+
+  function insertEmoji(emoji: string) {
+    replaceText(area, area.selectionStart, emoji)
+    if (!isTouchScreen()) focus()
   }
   function onKeydown(event: KeyboardEvent) {
-    if (event.isComposing || event.keyCode === IME_KEY_CODE || suggestions?.handleKey(event)) return
-    if (event.key === 'Enter' && !event.shiftKey) void send(event)
+    if (event.isComposing || event.keyCode === IME_KEY_CODE || handleSuggestionKey(event)) return
+    const hasCommandKey = event.ctrlKey || event.metaKey
+    if (event.key === 'Enter' && !event.shiftKey && (hasCommandKey || !isTouchScreen()))
+      void send(event)
+    else if (
+      event.key === 'ArrowUp' &&
+      !text &&
+      !replyTo &&
+      !editing &&
+      !hasCommandKey &&
+      !event.altKey
+    ) {
+      editing = messages.findLast((message) => mayEdit(chat, conversation, message))
+      if (editing) event.preventDefault()
+    }
   }
   /** Escape closes the suggestions, or else cancels a reply or an edit. */
   function dismiss(event: KeyboardEvent): boolean {
     if (event.keyCode === IME_KEY_CODE) return false
-    if (suggestions?.handleKey(event)) return true
-    const wasBusy = replying !== undefined || editing !== undefined
+    if (handleSuggestionKey(event)) return true
+    const wasBusy = replyTo > 0 || editing !== undefined
     cancel()
     return wasBusy
   }
@@ -195,8 +276,8 @@
   async function sendVoiceNote(note: FileToSend | undefined) {
     if (matchMedia('(hover: hover)').matches) focus()
     if (!note) return
-    const options = { replyTo: replying?.seq ?? 0, thread: threadOf(replying), files: [note] }
-    replying = undefined
+    const options = { replyTo, thread: threadOf(replying), files: [note] }
+    cancel()
     try {
       await chat.client.enqueue(peer, '', options)
       sent()
@@ -215,15 +296,27 @@
       {area}
       {names}
       {text}
+      caret={caret.position}
       disabled={editing !== undefined && isEncrypted}
+      isEditing={editing !== undefined}
     />{/if}
-  {#if replying || editing}
+  {#if chat.access.shows('emoji')}<EmojiSuggestions
+      bind:this={emojiSuggestions}
+      {chat}
+      {area}
+      {text}
+      caret={caret.position}
+    />{/if}
+  {#if replyTo || editing}
+    {@const quoted = editing ?? replying}
     <p class="about small">
       <MessagePreview
         who={editing
           ? t('composer.editing')
-          : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })}
-        what={messageSummary((editing ?? replying)!, chat)}
+          : replying
+            ? t('composer.replyingTo', { name: chat.nameOf(replying.sender) })
+            : t('actions.reply')}
+        what={quoted ? messageSummary(quoted, chat) : t('bubble.earlierMessage')}
       />
       <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}>
         <Icon name="close" size={16} />
@@ -235,6 +328,9 @@
       disabled={editing !== undefined || isRecording}
       {focus}
     />{/if}
+  {#if chat.access.policies.linkPreviews && chat.access.shows('link-preview') && !editing}
+    <LinkPreviewTray bind:this={previewTray} {chat} {peer} {text} {isEncrypted} />
+  {/if}
   {#if tooLong || problem}<p class="problem small" role="alert">
       {tooLong ? t('composer.tooLong') : problem}
     </p>{/if}
@@ -273,13 +369,32 @@
       placeholder={thread ? t('thread.reply') : t('composer.placeholder')}
       aria-label={thread
         ? t('thread.reply')
-        : t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
+        : t('composer.label', { conversation: chat.titles.of(conversation) })}></textarea>
+    {#if chat.access.shows('emoji')}
+      <button
+        type="button"
+        class="icon"
+        onclick={({ currentTarget }) => (emojiAnchor = currentTarget)}
+        aria-haspopup="dialog"
+        aria-label={t('emoji.open')}
+      >
+        <Icon name="smile" />
+      </button>
+    {/if}
     {#if isRecording || (empty && !editing && mayRecord)}
-      <VoiceRecorder bind:isRecording bind:problem done={sendVoiceNote} />
+      <VoiceRecorder
+        {chat}
+        bind:stopped={voiceNote}
+        bind:isRecording
+        bind:problem
+        done={sendVoiceNote}
+      />
     {:else}
+      <!-- The field keeps the focus, so a phone's keyboard stays. -->
       <button
         class="icon main"
         part="send"
+        onpointerdown={(event) => event.preventDefault()}
         disabled={empty || tooLong}
         aria-label={editing ? t('composer.save') : t('composer.send')}
       >
@@ -288,6 +403,17 @@
     {/if}
   </div>
 </form>
+{#if emojiAnchor}
+  {@const close = () => (emojiAnchor = undefined)}
+  <Lazy source={dialogs} {close}>
+    {#snippet children({ EmojiPicker })}<EmojiPicker
+        {chat}
+        anchor={emojiAnchor!}
+        choose={insertEmoji}
+        {close}
+      />{/snippet}
+  </Lazy>
+{/if}
 
 <style>
   form {
@@ -298,7 +424,7 @@
   .row {
     display: flex;
     align-items: flex-end;
-    gap: 0.5rem;
+    gap: 0.25rem;
   }
   textarea {
     flex: 1;
@@ -309,6 +435,7 @@
     min-height: 2.6rem;
     border-radius: 1.3rem;
     padding: 0.55rem 1rem;
+    outline-offset: -1px;
   }
   .about {
     display: flex;

@@ -1,67 +1,73 @@
-<!--
-  Suggests members after an `@` in a group's composer, and tells which of them a text mentions. The
-  arrow keys move, Enter and Tab choose, and Escape closes the list.
--->
+<!-- Suggests members and `@all` after an `@` in a group's composer, and tells whom a text mentions. -->
 <script lang="ts">
-  import { on } from 'svelte/events'
   import { MENTIONS_MAX, type Change, type Conversation } from '@synod/sdk'
-  import { fitAbove } from '../../ui/menu'
+  import Icon from '../../ui/Icon.svelte'
   import type { Chat } from '../chat.svelte'
-  import { mentionedIn } from '../message/markup'
+  import { t } from '../i18n'
+  import { EVERYONE, mentionedIn } from '../message/markup'
   import { matchPeople } from '../people/matching'
-  import PeopleList, { moveActive } from '../people/PeopleList.svelte'
+  import PersonOption from '../people/PersonOption.svelte'
   import type { MentionNames } from './mention-names'
   import { mentionQuery } from './mention-query'
-  import { t } from '../i18n'
-  import { rootOf } from '../../ui/root'
+  import Suggestions from './Suggestions.svelte'
 
   interface Props {
     chat: Chat
     conversation: Conversation
     area: HTMLTextAreaElement | undefined
-    /** The text in `area`. */
+    /** The text in `area`, and the position of its caret. */
     text: string
+    caret: number | undefined
     names: MentionNames
     disabled: boolean
+    /** An edit cannot add `@all`. */
+    isEditing: boolean
   }
-  const { chat, conversation, area, text, names, disabled }: Props = $props()
+  const { chat, conversation, area, text, caret, names, disabled, isEditing }: Props = $props()
   const OPTIONS_MAX = 5
-  const id = $props.id()
+  let list: Suggestions<string>
   let fetched = $state.raw<string[]>()
-  /** Undefined while `area` lacks the focus. */
-  let caret = $state<number>()
-  let marked = $state<string>()
-  /** The index of the `@` whose list was closed. */
-  let dismissed = $state<number>()
-
   const groupId = $derived(conversation.peer.name)
   const conversationId = $derived(conversation.id)
   /** Recent senders come first. They stand in for the members offline, and in a channel, which lists only its owners and admins. */
   const members = $derived.by(() => {
-    const senders = (chat.view?.messages ?? []).map(({ sender }) => sender).reverse()
+    const senders = (chat.current.view?.messages ?? []).map(({ sender }) => sender).reverse()
     if (conversation.kind === 'channel') return [...new Set([...senders, ...(fetched ?? [])])]
     const current = new Set(fetched ?? senders)
     return [...new Set([...senders.filter((user) => current.has(user)), ...current])]
   })
   const typed = $derived(caret === undefined || disabled ? undefined : mentionQuery(text, caret))
+  /** A member may have the id `all`, and is then the one who is meant. */
+  const mayMentionAll = $derived(
+    !isEditing && chat.access.can(conversation, 'mention_all') && !members.includes(EVERYONE),
+  )
+  const people = $derived(
+    typed
+      ? matchPeople(
+          members.filter((user) => user !== chat.me),
+          typed.query,
+          (user) => chat.nameOf(user),
+        ).slice(0, OPTIONS_MAX)
+      : [],
+  )
+  const offersAll = $derived(
+    mayMentionAll && typed !== undefined && EVERYONE.startsWith(typed.query),
+  )
+  /** `@all` comes last, so that nobody notifies everyone by accident, unless it is typed in full. */
   const options = $derived.by(() => {
-    if (!typed || typed.start === dismissed) return []
-    return matchPeople(
-      members.filter((user) => user !== chat.me),
-      typed.query,
-      (user) => chat.nameOf(user),
-    ).slice(0, OPTIONS_MAX)
+    if (!offersAll) return people
+    return typed?.query === EVERYONE ? [EVERYONE, ...people] : [...people, EVERYONE]
   })
-  const active = $derived(Math.max(0, options.indexOf(marked ?? '')))
+  const isEveryone = (option: string) => offersAll && option === EVERYONE
 
   $effect(() => {
-    if (!chat.online) return
+    if (!chat.connection.online) return
     let isCurrent = true
     let isFetching = true
     // A change is applied, or each join would make every member fetch the whole group.
     const changes: Change[] = []
-    chat.client
-      .getGroup(groupId)
+    chat.client.groups
+      .get(groupId)
       .then(
         (group) => {
           // The response may predate the changes that arrived meanwhile.
@@ -86,22 +92,6 @@
       unsubscribe()
     }
   })
-  $effect(() => {
-    if (!typed) dismissed = marked = undefined
-  })
-  $effect(() => {
-    if (!area || options.length === 0) return
-    const attributes = {
-      'aria-autocomplete': 'list',
-      'aria-controls': id,
-      'aria-activedescendant': `${id}-${active}`,
-    }
-    for (const [name, value] of Object.entries(attributes)) area.setAttribute(name, value)
-    return () => {
-      for (const name of Object.keys(attributes)) area.removeAttribute(name)
-    }
-  })
-
   function applyChange(users: string[], { what }: Change): string[] {
     if (what.kind === 'added') return [...new Set([...users, ...what.members])]
     return what.kind === 'removed' ? users.filter((user) => user !== what.member) : users
@@ -112,66 +102,36 @@
     return mentionedIn(body, members).slice(0, MENTIONS_MAX)
   }
 
-  /** Returns whether the key was meant for the list. */
-  export function handleKey(event: KeyboardEvent): boolean {
-    if (options.length === 0 || event.shiftKey) return false
-    const moved = moveActive(event.key, active, options.length)
-    // Enter sends a message that ends with a whole id.
-    const isComplete = event.key === 'Enter' && options[active] === typed?.query
-    if (moved !== undefined) marked = options[moved]
-    else if ((event.key === 'Enter' && !isComplete) || event.key === 'Tab') choose(options[active]!)
-    else if (event.key === 'Escape') dismissed = typed?.start
-    else return false
-    event.preventDefault()
-    event.stopPropagation()
-    return true
+  /** Returns whether `body` mentions everyone, and the user may do that. */
+  export function mentionsAll(body: string): boolean {
+    return mayMentionAll && mentionedIn(body, [EVERYONE]).length > 0
   }
 
-  function choose(user: string) {
-    if (!area || !typed) return
-    const end = area.selectionEnd + (text[area.selectionEnd] === ' ' ? 1 : 0)
-    area.setRangeText(`@${names.add(user)} `, typed.start, end, 'end')
-    area.dispatchEvent(new Event('input', { bubbles: true }))
-  }
-  function trackCaret() {
-    caret = area && rootOf(area).activeElement === area ? area.selectionEnd : undefined
-  }
-  // The document does not see the focus move within a shadow root.
-  $effect(() => {
-    if (!area) return
-    const root = rootOf(area)
-    const removers = ['input', 'focusin', 'click', 'selectionchange'].map((type) =>
-      on(root, type, trackCaret),
-    )
-    return () => removers.forEach((remove) => remove())
-  })
+  export const handleKey = (event: KeyboardEvent): boolean => list.handleKey(event)
 </script>
 
-<svelte:document onselectionchange={trackCaret} onfocusin={trackCaret} />
-
-{#if options.length > 0}
-  <div class="anchor">
-    <div class="popup" {@attach fitAbove}>
-      <PeopleList {id} label={t('mentions.options')} users={options} {active} {choose} />
-    </div>
-  </div>
-{/if}
+<Suggestions
+  bind:this={list}
+  {area}
+  label={t('mentions.options')}
+  start={typed?.start}
+  {options}
+  complete={(user) => `@${isEveryone(user) ? user : names.add(user)}`}
+  isTyped={(user) => user === typed?.query}
+>
+  {#snippet row(user)}
+    {#if isEveryone(user)}
+      <span class="symbol"><Icon name="people" /></span><bdi>@{EVERYONE}</bdi>
+      <span class="cut small soft">{t('mentions.everyone')}</span>
+    {:else}<PersonOption {user} among={people} />{/if}
+  {/snippet}
+</Suggestions>
 
 <style>
-  .anchor {
-    position: relative;
-  }
-  .popup {
-    position: absolute;
-    bottom: 0.4rem;
-    z-index: 2;
+  .symbol {
     display: grid;
-    grid-template: minmax(0, 1fr) / minmax(0, 1fr);
-    width: min(24rem, 100%);
-    padding: 0.3rem;
-    border: 1px solid var(--line);
-    border-radius: var(--round);
-    background: var(--panel);
-    box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%);
+    place-items: center;
+    width: 1.9rem;
+    color: var(--accent);
   }
 </style>

@@ -1,23 +1,36 @@
-<!-- The button that records a voice note and, while it does, the bar that replaces the composer's row. -->
+<!-- The button that records a voice note and, while it does, the bar that replaces the composer's row. The user can stop and listen before sending. -->
 <script lang="ts">
   import { onDestroy, tick } from 'svelte'
   import { recordVoice, SynodError, type FileToSend, type VoiceRecording } from '@synod/sdk'
   import { onEscape } from '../../ui/escape'
   import Icon from '../../ui/Icon.svelte'
+  import type { Chat } from '../chat.svelte'
+  import AudioPlayer from '../media/AudioPlayer.svelte'
   import { formatProblem } from '../format'
   import { t } from '../i18n'
   import { formatPlayTime } from '../media/files'
 
   interface Props {
+    chat: Chat
+    /** The bar is shown. */
     isRecording: boolean
+    /** The note that the user has stopped recording, and can listen to. */
+    stopped: FileToSend | undefined
     problem: string
     /** Called when recording has ended; without a note if it was cancelled. */
     done: (note: FileToSend | undefined) => void
   }
-  let { isRecording = $bindable(), problem = $bindable(), done }: Props = $props()
+  let {
+    chat,
+    isRecording = $bindable(),
+    stopped = $bindable(),
+    problem = $bindable(),
+    done,
+  }: Props = $props()
   let recording = $state.raw<VoiceRecording>()
   let elapsedMs = $state(0)
   let sendButton = $state<HTMLButtonElement>()
+  let finishing: Promise<FileToSend | undefined> | undefined
   let isStarting = false
   let isDestroyed = false
 
@@ -53,20 +66,36 @@
       isStarting = false
     }
   }
-  async function end(isSent: boolean) {
+  /** Ends the recording, if it still runs, and returns the note. */
+  async function finish(): Promise<FileToSend | undefined> {
     const ended = recording
-    if (!ended) return
     recording = undefined
+    finishing = ended?.finish() ?? finishing
+    const note = await finishing
+    if (!note) problem = t('voice.empty')
+    return note
+  }
+
+  async function stop() {
+    sendButton?.focus()
+    const note = await finish()
+    if (!note) await end(false)
+    else if (isRecording) stopped = note
+  }
+
+  async function end(isSent: boolean) {
+    if (!isRecording) return
     isRecording = false
-    if (!isSent) ended.cancel()
-    const note = isSent ? await ended.finish() : undefined
-    if (isSent && !note) problem = t('voice.empty')
+    stopped = undefined
+    if (!isSent) recording?.cancel()
+    const note = isSent ? await finish() : undefined
+    recording = finishing = undefined
     await tick()
     done(note)
   }
 </script>
 
-{#if recording}
+{#if isRecording}
   <div
     class="recorder"
     role="group"
@@ -80,12 +109,29 @@
       aria-label={t('voice.cancel')}
       title={t('voice.cancel')}
     >
-      <Icon name="close" />
+      <Icon name="trash" />
     </button>
-    <p>
-      <span class="dot"></span> <span role="timer">{formatPlayTime(elapsedMs / 1_000)}</span>
-      <span class="soft cut">{t('voice.recording')}</span>
-    </p>
+    {#if stopped}
+      <AudioPlayer
+        {chat}
+        file={{ ...stopped, uri: '', name: '', size: 0, kind: 'audio' }}
+        recording={stopped.file}
+      />
+    {:else}
+      <p>
+        <span class="dot"></span> <span role="timer">{formatPlayTime(elapsedMs / 1_000)}</span>
+        <span class="soft cut">{t('voice.recording')}</span>
+      </p>
+      <button
+        type="button"
+        class="icon outlined"
+        onclick={stop}
+        aria-label={t('voice.stop')}
+        title={t('voice.stop')}
+      >
+        <Icon name="stop" />
+      </button>
+    {/if}
     <button
       type="button"
       class="icon main"
@@ -116,6 +162,10 @@
     gap: 0.5rem;
     min-width: 0;
     min-height: 2.6rem;
+  }
+  .recorder > :global(.audio) {
+    flex: 1;
+    min-width: 0;
   }
   p {
     flex: 1;

@@ -4,39 +4,33 @@
   import ConversationAvatar from '../common/ConversationAvatar.svelte'
   import Slot from '../common/Slot.svelte'
   import type { Chat } from '../chat.svelte'
-  import ConversationDetails from '../details/ConversationDetails.svelte'
+  import Lazy from '../common/Lazy.svelte'
+  import { dialogs } from '../lazy-modules'
   import ConversationName from '../common/ConversationName.svelte'
-  import Encryption from '../encryption/Encryption.svelte'
   import EncryptionButton from '../encryption/EncryptionButton.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { formatPresence } from '../format'
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
-  let dialog = $state<'encryption' | 'details' | undefined>()
-  const close = () => {
-    dialog = undefined
-  }
+  let showsDetails = $state(false)
+  let showsEncryption = $state(false)
   const { peer } = $derived(conversation)
-  const typist = $derived(chat.typing.get(conversation.id))
+  const typist = $derived(chat.inbox.typing.get(conversation.id))
   const subtitle = $derived.by(() => {
-    if (chat.isUnavailable) return t('header.unavailable')
-    if (chat.showOffline) return t('header.offline')
+    if (chat.connection.isUnavailable) return t('header.unavailable')
+    if (chat.connection.showOffline) return t('header.offline')
     if (typist)
       return peer.kind === 'group'
         ? t('header.memberTyping', { name: chat.nameOf(typist) })
         : t('header.typing')
-    if (chat.membersBesideTitleOf(conversation)) return chat.membersBesideTitleOf(conversation)
+    if (chat.titles.membersBeside(conversation)) return chat.titles.membersBeside(conversation)
     if (peer.kind === 'group')
       return t('header.members', { kind: conversation.kind, count: conversation.memberCount })
-    return chat.online ? formatPresence(chat.presence.of(peer.name)) : ''
+    return chat.connection.online ? formatPresence(chat.presence.of(peer.name)) : ''
   })
   /** The state of an encrypted conversation is always shown, whatever is switched off. */
-  const showsLock = $derived(
-    conversation.encrypted ||
-      conversation.encryptionRequested ||
-      (chat.can(conversation, 'encrypt') && peer.name !== chat.me),
-  )
+  const showsLock = $derived(conversation.encrypted || conversation.encryptionRequested)
 </script>
 
 <header part="header">
@@ -60,15 +54,25 @@
       {chat}
       {conversation}
       onclick={() => {
-        dialog = 'encryption'
+        showsEncryption = true
       }}
     />
   {/if}
-  {#if !conversation.left && chat.shows('details')}
+  {#if !conversation.left && chat.access.shows('search')}
+    <button
+      class="icon"
+      onclick={() => (chat.current.isSearching = !chat.current.isSearching)}
+      aria-expanded={chat.current.isSearching}
+      aria-label={t('shortcuts.search')}
+    >
+      <Icon name="search" />
+    </button>
+  {/if}
+  {#if !conversation.left && chat.access.shows('details')}
     <button
       class="icon"
       onclick={() => {
-        dialog = 'details'
+        showsDetails = true
       }}
       aria-label={t('header.details')}
     >
@@ -76,19 +80,32 @@
     </button>
   {/if}
 </header>
-{#if dialog === 'encryption'}<Encryption {chat} {conversation} {close} />{/if}
-{#if dialog === 'details' && !conversation.left}<ConversationDetails
-    {chat}
-    {conversation}
-    {close}
-  />{/if}
+{#if showsDetails || showsEncryption}
+  <Lazy source={dialogs} close={() => (showsDetails = showsEncryption = false)}>
+    {#snippet children({ ConversationDetails, Encryption })}
+      {#if showsDetails && !conversation.left}
+        <ConversationDetails
+          {chat}
+          {conversation}
+          close={() => (showsDetails = false)}
+          openEncryption={() => (showsEncryption = true)}
+        />
+      {/if}
+      {#if showsEncryption}<Encryption
+          {chat}
+          {conversation}
+          close={() => (showsEncryption = false)}
+        />{/if}
+    {/snippet}
+  </Lazy>
+{/if}
 
 <style>
   /* Fixed height, so that the log does not shift when the second line appears. */
   header {
     display: flex;
     align-items: center;
-    gap: 0.8rem;
+    gap: 0.2rem;
     min-height: 4.1rem;
     padding: 0.6rem 1.1rem;
     border-bottom: 1px solid var(--line);
@@ -97,7 +114,7 @@
   .about {
     display: flex;
     align-items: center;
-    gap: inherit;
+    gap: 0.8rem;
   }
   .about,
   .who {

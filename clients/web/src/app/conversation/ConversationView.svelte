@@ -1,15 +1,19 @@
 <!-- One conversation: header, message log and composer. -->
 <script lang="ts">
   import { can, type Conversation, type Message } from '@synod/sdk'
+  import { isTouchScreen } from '../../ui/gestures'
   import BlockedNotice from '../moderation/BlockedNotice.svelte'
   import type { Chat } from '../chat.svelte'
   import Composer from '../composer/Composer.svelte'
   import ConversationHeader from './ConversationHeader.svelte'
-  import MessageDialogs from '../moderation/MessageDialogs.svelte'
+  import Lazy from '../common/Lazy.svelte'
+  import { dialogs } from '../lazy-modules'
+  import PinnedBar from '../pins/PinnedBar.svelte'
+  import SearchBar from './SearchBar.svelte'
   import MessageLog from './MessageLog.svelte'
-  import Receipts from '../message/Receipts.svelte'
   import ThreadPanel from '../thread/ThreadPanel.svelte'
   import PauseBanner from '../encryption/PauseBanner.svelte'
+  import { counterpartOf } from '../state/access.svelte'
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
@@ -23,18 +27,32 @@
   )
   /** The header normally says this, below the title. */
   const showsOffline = $derived(
-    (chat.showOffline || chat.isUnavailable) &&
-      (!chat.shows('header') || chat.host.fillsSlot?.('header')),
+    (chat.connection.showOffline || chat.connection.isUnavailable) &&
+      (!chat.access.shows('header') || chat.host.fillsSlot?.('header')),
   )
   let isMissing = $state(false)
 
   $effect(() => {
-    if (!unknownGroup || !chat.online) return
-    chat.client.conversation(unknownGroup).then(
+    if (!unknownGroup || !chat.connection.online) return
+    chat.client.inbox.get(unknownGroup).then(
       (found) => (isMissing = !found),
       () => {}, // The next connection asks again.
     )
   })
+
+  const groupId = $derived(
+    conversation.peer.kind === 'group' && !conversation.left ? conversation.peer.name : '',
+  )
+
+  // This stores the user's role and capabilities. After a failure, the stored ones apply.
+  $effect(() => {
+    if (groupId && chat.connection.online) chat.client.groups.get(groupId).catch(() => {})
+  })
+
+  function closeSearch() {
+    chat.current.isSearching = false
+    if (!isTouchScreen()) composer?.focus()
+  }
 
   function reply(message: Message) {
     editing = undefined
@@ -50,15 +68,17 @@
 
 <section
   part="conversation"
-  aria-label={t('conversation.label', { title: chat.titleOf(conversation) })}
+  aria-label={t('conversation.label', { title: chat.titles.of(conversation) })}
 >
-  {#if chat.shows('header')}<ConversationHeader {chat} {conversation} />{/if}
+  {#if chat.access.shows('header')}<ConversationHeader {chat} {conversation} />{/if}
   {#if showsOffline}<p class="note" part="offline" role="status">
-      {chat.isUnavailable ? t('header.unavailable') : t('header.offline')}
+      {chat.connection.isUnavailable ? t('header.unavailable') : t('header.offline')}
     </p>{/if}
+  {#if chat.current.isSearching}<SearchBar {chat} {conversation} close={closeSearch} />
+  {:else if conversation.pins?.length && !conversation.left}<PinnedBar {chat} {conversation} />{/if}
   <PauseBanner {chat} {conversation} />
   <MessageLog bind:this={log} {chat} {conversation} {reply} {edit} />
-  {#if chat.notice}<p class="note problem" role="alert">{chat.notice}</p>{/if}
+  {#if chat.notices.text}<p class="note problem" role="alert">{chat.notices.text}</p>{/if}
   {#if conversation.left}
     <p class="composer-notice">{t('conversation.left')}</p>
   {:else if unknownGroup && isMissing}
@@ -69,32 +89,41 @@
         ? t('conversation.readOnly')
         : t('conversation.closed')}
     </p>
-  {:else if chat.hasBlocked(conversation)}
-    <BlockedNotice {chat} user={chat.counterpartOf(conversation)!} />
-  {:else if chat.shows('post')}
+  {:else if chat.access.hasBlocked(conversation)}
+    <BlockedNotice {chat} user={counterpartOf(conversation)!} />
+  {:else if chat.access.shows('post')}
     <Composer
       bind:this={composer}
       {chat}
       {conversation}
       bind:replying
       bind:editing
+      messages={chat.current.view?.messages ?? []}
       sent={() => log?.showNewest()}
     />
   {/if}
 </section>
-{#if chat.threadRoot}{#key chat.threadRoot}<ThreadPanel
+{#if chat.current.threadRoot}{#key chat.current.threadRoot}<ThreadPanel
       {chat}
       {conversation}
-      root={chat.threadRoot}
+      root={chat.current.threadRoot}
     />{/key}{/if}
-{#if chat.receiptsOf}<Receipts
-    {chat}
-    message={chat.receiptsOf}
-    close={() => {
-      chat.receiptsOf = undefined
-    }}
-  />{/if}
-<MessageDialogs {chat} {conversation} />
+<!-- These are outside the log, which may drop their message meanwhile. -->
+{#if chat.current.menu || chat.current.dialog}
+  <Lazy source={dialogs} close={() => (chat.current.menu = chat.current.dialog = undefined)}>
+    {#snippet children({ MessageDialogs, MessageMenu })}
+      {#each chat.current.menu ? [chat.current.menu] : [] as request (request)}<MessageMenu
+          {chat}
+          {conversation}
+          {request}
+        />{/each}
+      {#each chat.current.dialog ? [chat.current.dialog] : [] as dialog (dialog)}<MessageDialogs
+          {chat}
+          {dialog}
+        />{/each}
+    {/snippet}
+  </Lazy>
+{/if}
 
 <style>
   section {

@@ -26,6 +26,8 @@
   /** Room above the first unread message, for the divider and a line of context. */
   const ABOVE_UNREAD_PX = 110
 
+  /** The date that floats over the top of the log covers this much of it. */
+  const DAY_PX = 48
   let log: HTMLElement
   let content: HTMLElement
   /** The log follows new messages. */
@@ -44,6 +46,8 @@
   const unread = $derived(Math.max(0, Math.min(conversation.unread, conversation.last - seen)))
   const capped = $derived(conversation.unreadCapped === true && unread === conversation.unread)
 
+  /** When the topmost message on the screen was sent, while the heading of its day is out of view. */
+  let dayOnTop = $state<number>()
   const distanceToEnd = () => log.scrollHeight - log.scrollTop - log.clientHeight
   function scrollTo(top: number) {
     log.scrollTop = top
@@ -54,37 +58,50 @@
     if (log.scrollTop !== lastScrollTop) {
       lastScrollTop = log.scrollTop
       scrollingToEnd &&= distanceToEnd() < END_PX
-      atBottom = distanceToEnd() < END_PX && (chat.atEnd || scrollingToEnd)
+      atBottom = distanceToEnd() < END_PX && (chat.current.atEnd || scrollingToEnd)
       if (isOpening && !atBottom) {
         isOpening = false
         seenFrom = Infinity
       }
     }
     markSeen()
+    findDayOnTop()
     loadMore(log.clientHeight)
+  }
+
+  function findDayOnTop() {
+    const top = topOf(log)
+    const seq = firstVisible(log)?.seq
+    const hasHeadingNearTop = [...log.querySelectorAll('h2')].some(
+      (day) => topOf(day) > top && topOf(day) < top + DAY_PX,
+    )
+    dayOnTop = hasHeadingNearTop
+      ? undefined
+      : chat.current.view?.messages.find((message) => message.seq === seq)?.at
   }
   /** Extends the window at an edge that is within `margin` pixels. That would cancel a jump in progress. */
   function loadMore(margin: number) {
-    if (chat.targetSeq > 0 || scrollingToEnd || log.clientHeight === 0) return
-    if (log.scrollHeight <= log.clientHeight) return chat.fill()
-    if (log.scrollTop < margin) chat.loadOlder()
-    if (distanceToEnd() < margin) chat.loadNewer()
+    if (chat.current.targetSeq > 0 || scrollingToEnd || log.clientHeight === 0) return
+    if (log.scrollHeight <= log.clientHeight) return chat.current.fill()
+    if (log.scrollTop < margin) chat.current.loadOlder()
+    if (distanceToEnd() < margin) chat.current.loadNewer()
   }
   function markSeen() {
     const first =
-      isOnScreen(log) && chat.targetSeq === 0 && !isOpening ? firstVisible(log) : undefined
+      isOnScreen(log) && chat.current.targetSeq === 0 && !isOpening ? firstVisible(log) : undefined
     if (!first) return
     seenFrom = Math.min(seenFrom, first.seq)
     const last = (firstBelow(log) ?? { seq: shownMessages(log).at(-1)!.seq + 1 }).seq - 1
-    seen = Math.max(seen, chat.markSeen(seenFrom, last))
+    seen = Math.max(seen, chat.current.markSeen(seenFrom, last))
   }
   /** Scrolls to the newest message, loading it if needed, and marks the conversation as read. */
   export function showNewest() {
     atBottom = true
-    scrollingToEnd = !chat.atEnd
+    chat.current.highlightedSeq = 0
+    scrollingToEnd = !chat.current.atEnd
     seen = conversation.last
-    chat.client.markRead({ conversation: conversation.id, seq: seen })
-    chat.showLatest()
+    chat.client.inbox.markRead({ conversation: conversation.id, seq: seen })
+    chat.current.showLatest()
     scrollTo(log.scrollHeight)
   }
   function onKeydown(event: KeyboardEvent) {
@@ -95,11 +112,11 @@
 
   /** Returns the first unread message, unless it was skipped. The snapshot may predate what was just seen. */
   function firstUnseen(): Message | undefined {
-    const from = chat.view?.firstUnread
+    const from = chat.current.view?.firstUnread
     if (from === undefined || from < seenFrom) return undefined
     // The user has watched such an answer grow, so the log does not go back to its start.
-    const watched = isOpening || !isOnScreen(log) ? [] : chat.streamed
-    return chat.view?.messages.find((message) => {
+    const watched = isOpening || !isOnScreen(log) ? [] : chat.current.streamed
+    return chat.current.view?.messages.find((message) => {
       const { seq, sender, deleted } = message
       const isNew = seq >= from && seq > seen && sender !== chat.me && !deleted
       return isNew && !watched.includes(answerKey(message))
@@ -119,15 +136,15 @@
       isOpening ||
       stopsEarly ||
       !isOnScreen(log) ||
-      (chat.dividerSeq === 0 && (first?.at ?? 0) < openedAt)
-    if (first && wasMissed && chat.dividerSeq !== first.seq) {
-      chat.dividerSeq = first.seq
+      (chat.current.dividerSeq === 0 && (first?.at ?? 0) < openedAt)
+    if (first && wasMissed && chat.current.dividerSeq !== first.seq) {
+      chat.current.dividerSeq = first.seq
       return false
     }
     scrollTo(stopsEarly ? top : log.scrollHeight)
-    scrollingToEnd &&= !chat.atEnd
-    isOpening &&= !first && chat.hasGap
-    atBottom = !stopsEarly && (chat.atEnd || scrollingToEnd || isOpening)
+    scrollingToEnd &&= !chat.current.atEnd
+    isOpening &&= !first && chat.current.hasGap
+    atBottom = !stopsEarly && (chat.current.atEnd || scrollingToEnd || isOpening)
     return true
   }
 
@@ -137,21 +154,25 @@
   let isInsideAnswer = false
   /** Restores the scroll position after the items changed. */
   function place() {
-    const target = log.querySelector<HTMLElement>(`#message-${chat.targetSeq}`)
+    const { targetSeq } = chat.current
+    const target = log.querySelector<HTMLElement>(`#message-${targetSeq}`)
     const anchored = anchor && log.querySelector<HTMLElement>(`#message-${anchor.seq}`)
     if (target) {
       atBottom = isOpening = false
       seenFrom = Infinity
-      chat.targetSeq = 0
+      chat.current.targetSeq = 0
       // `scrollIntoView` would also scroll the page around a custom element.
       scrollTo(
         log.scrollTop + topOf(target) - topOf(log) - (log.clientHeight - target.offsetHeight) / 2,
       )
-      target.focus({ preventScroll: true })
-      atBottom = chat.atEnd && distanceToEnd() < END_PX
+      // This may run again before the anchor is measured anew, and the old one may have left the window.
+      anchor = { seq: targetSeq, top: topOf(target) }
+      // The user steps through the matches from the search field.
+      if (!chat.current.isSearching) target.focus({ preventScroll: true })
+      atBottom = chat.current.atEnd && distanceToEnd() < END_PX
     } else if (!atBottom && anchor && anchored) {
       scrollTo(log.scrollTop + topOf(anchored) - anchor.top)
-    } else if (chat.targetSeq === 0 && (atBottom || !isInsideAnswer)) {
+    } else if (chat.current.targetSeq === 0 && (atBottom || !isInsideAnswer)) {
       if (!atBottom) {
         // The window moved away, for example because another device read its messages.
         atBottom = isOpening = true
@@ -160,14 +181,15 @@
       if (!follow()) return
     }
     markSeen()
+    findDayOnTop()
     loadMore(END_PX)
   }
   function onResize() {
-    if (!atBottom || chat.targetSeq > 0 || follow()) markSeen()
+    if (!atBottom || chat.current.targetSeq > 0 || follow()) markSeen()
   }
 
   $effect.pre(() => {
-    void [chat.items, chat.hasGap, chat.targetSeq, chat.threadRoot]
+    void [chat.current.items, chat.current.hasGap, chat.current.targetSeq, chat.current.threadRoot]
     if (!log) return
     // Scroll events arrive late. Handle an upward scroll now, so that it is not undone.
     if (log.scrollTop < lastScrollTop) untrack(onScroll)
@@ -176,7 +198,7 @@
     isInsideAnswer = !first && log.querySelector('.partial') !== null
   })
   $effect(() => {
-    void [chat.items, chat.hasGap, chat.targetSeq, chat.threadRoot]
+    void [chat.current.items, chat.current.hasGap, chat.current.targetSeq, chat.current.threadRoot]
     untrack(place)
   })
   $effect(() => {
@@ -200,6 +222,12 @@
 
 <svelte:document onvisibilitychange={markSeen} />
 
+{#if dayOnTop !== undefined && (!atBottom || chat.current.highlightedSeq > 0)}
+  <!-- Screen readers have the headings. -->
+  <div class="corner" aria-hidden="true">
+    <p class="day floating" part="day">{formatDay(dayOnTop)}</p>
+  </div>
+{/if}
 <!-- svelte-ignore a11y_no_noninteractive_tabindex, a11y_no_noninteractive_element_interactions (what scrolls must be reached by keyboard) -->
 <div
   class="log"
@@ -213,12 +241,12 @@
   aria-label={t('log.label')}
 >
   <div bind:this={content}>
-    {#if chat.hasGap}<p class="note">
-        {chat.showOffline ? t('log.gapOffline') : t('log.loading')}
+    {#if chat.current.hasGap}<p class="note">
+        {chat.connection.showOffline ? t('log.gapOffline') : t('log.loading')}
       </p>{/if}
-    {#each chat.items as item (item.key)}
+    {#each chat.current.items as item (item.key)}
       <Boundary what="message">
-        {#if item.kind === 'day'}<h2 part="day">{formatDay(item.at)}</h2>
+        {#if item.kind === 'day'}<h2 class="day" part="day">{formatDay(item.at)}</h2>
         {:else if item.kind === 'unread'}<p class="new">{t('log.unread')}</p>
         {:else if item.kind === 'note'}<p
             class="note"
@@ -233,7 +261,7 @@
         {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
       </Boundary>
     {:else}
-      {#if !chat.hasGap}<div class="note">
+      {#if !chat.current.hasGap}<div class="note">
           <Slot name="empty-conversation">{t('log.beginning')}</Slot>
         </div>{/if}
     {/each}
@@ -256,7 +284,7 @@
   .log {
     position: relative;
     flex: 1;
-    overflow-y: auto;
+    overflow: hidden auto;
     overflow-anchor: none;
     padding: 1rem clamp(0.8rem, 4cqw, 3rem);
   }
@@ -269,11 +297,28 @@
   h2,
   .note,
   .new {
-    margin: 1rem auto 0.6rem;
+    margin: 0.7rem auto 0.4rem;
     font-size: 0.82rem;
     font-weight: 500;
     color: var(--soft);
     text-align: center;
+  }
+  .day {
+    width: fit-content;
+    padding: 0.1rem 0.7rem;
+    border-radius: 1rem;
+    background: var(--raised);
+    color: var(--soft);
+    font-size: 0.78rem;
+    font-weight: 600;
+  }
+  .floating {
+    position: absolute;
+    inset: 0.5rem 0 auto;
+    z-index: 1;
+    margin-inline: auto;
+    box-shadow: 0 1px 4px rgb(0 0 0 / 20%);
+    pointer-events: none;
   }
   .new {
     display: flex;

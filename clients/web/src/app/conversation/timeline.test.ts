@@ -4,6 +4,7 @@ import { expect, test } from 'vitest'
 import type { Message, PendingMessage } from '@synod/sdk'
 import { timeline, type TimelineInput } from './timeline'
 import { formatShortDate, formatDay, fileMetadata, messageSummary } from '../format'
+import { markup } from '../lazy-modules'
 import { splitLinks } from '../message/links'
 
 const peer = { kind: 'direct' as const, name: 'bob' }
@@ -202,7 +203,8 @@ test('only the last of consecutive unreadable messages offers recovery', () => {
   ).toEqual([3, 5])
 })
 
-test('a summary shows mentioned users by name', () => {
+test('a summary shows mentioned users by name', async () => {
+  await markup.load()
   expect(
     messageSummary(
       message(1, 'bob', { text: '> *@alice* `@alice` @carol', mentions: ['alice'] }),

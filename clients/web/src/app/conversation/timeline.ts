@@ -38,6 +38,7 @@ export type TimelineItem =
       key: string
       message: PendingMessage
       state: DeliveryState
+      follows: boolean
       repliedTo: Message | undefined
     }
 
@@ -189,8 +190,13 @@ export function timeline(input: TimelineInput): TimelineItem[] {
           : input.online
             ? 'sending'
             : 'queued'
+    const above = items.at(-1)
+    const follows =
+      above?.kind === 'waiting' ||
+      (above?.kind === 'message' && above.own && message.at - above.message.at < GROUPING_WINDOW_MS)
     items.push({
       kind: 'waiting',
+      follows,
       key: keyOf(message.messageId),
       message,
       state,

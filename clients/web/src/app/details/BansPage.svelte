@@ -15,21 +15,21 @@
 
   async function load(after?: string | null) {
     const earlier = after ? (users ?? []) : []
-    problem = await chat.attempt(async () => {
-      const page = await chat.client.listBans(groupId, { after, limit: PAGE_SIZE })
+    problem = await chat.notices.attempt(async () => {
+      const page = await chat.client.groups.listBans(groupId, { after, limit: PAGE_SIZE })
       users = [...earlier, ...page.users]
       next = page.next
     })
   }
   async function ban(chosen: string[]) {
     try {
-      for (const user of chosen) await chat.client.ban(groupId, user)
+      for (const user of chosen) await chat.client.groups.ban(groupId, user)
     } finally {
       await Promise.all([load(), reload()])
     }
   }
   async function unban(user: string) {
-    problem = await chat.attempt(() => chat.client.unban(groupId, user))
+    problem = await chat.notices.attempt(() => chat.client.groups.unban(groupId, user))
     if (!problem) users = users?.filter((other) => other !== user)
   }
   void load()

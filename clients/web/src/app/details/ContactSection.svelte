@@ -13,7 +13,7 @@
   <Avatar {user} size="large" />
   <p>
     <bdi dir="ltr">@{user}</bdi><br /><span class="small soft">
-      {chat.online ? formatPresence(chat.presence.of(user)) : ''}
+      {chat.connection.online ? formatPresence(chat.presence.of(user)) : ''}
     </span>
   </p>
 </div>

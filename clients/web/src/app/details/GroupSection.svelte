@@ -23,14 +23,14 @@
 
   async function reload() {
     const load = (loads += 1)
-    const failure = await chat.attempt(async () => {
-      const found = await chat.client.getGroup(groupId)
+    const failure = await chat.notices.attempt(async () => {
+      const found = await chat.client.groups.get(groupId)
       if (load === loads) group = found
     })
     if (load === loads) problem = failure
   }
   $effect(() => {
-    void chat.online // Try again after a reconnect.
+    void chat.connection.online // Try again after a reconnect.
     void isStored // A new device can keep the user's role only once it has the conversation.
     void reload()
     return chat.client.on('conversation', (event) => {
@@ -59,23 +59,23 @@
       {problem || t('log.loading')}
     </p>{/if}
 </SheetPage>
-{#if chat.can(conversation, 'invite') && chat.host.invitationUrl}
+{#if chat.access.can(conversation, 'invite') && chat.host.invitationUrl}
   <SheetPage title={t('invitations.title')} icon="invitation">
     <InvitationsPage {chat} {conversation} />
   </SheetPage>
 {/if}
-{#if chat.can(conversation, 'moderate')}
+{#if chat.access.can(conversation, 'moderate')}
   <SheetPage title={t('bans.title')} icon="blocked">
     <BansPage {chat} {groupId} {reload} />
   </SheetPage>
 {/if}
-{#if chat.can(conversation, 'update')}
+{#if chat.access.can(conversation, 'update')}
   <SheetPage title={t('group.picture')} icon="picture">
     <div class="about">
       <ConversationAvatar {chat} {conversation} size="large" /><PictureChooser
         {chat}
         hasPicture={conversation.avatar !== undefined}
-        save={(image) => chat.client.setGroupAvatar(groupId, image)}
+        save={(image) => chat.client.groups.setAvatar(groupId, image)}
       />
     </div>
   </SheetPage>

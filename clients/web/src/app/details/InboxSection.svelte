@@ -1,49 +1,103 @@
-<!-- Pins, archives or mutes a conversation, on all of the user's devices. -->
+<!-- What the user sets on a conversation for themselves. It applies at once, and on all of their devices. -->
 <script lang="ts">
-  import type { Conversation } from '@synod/sdk'
-  import type { Chat } from '../chat.svelte'
+  import { notificationLevel, type Conversation } from '@synod/sdk'
   import Section from '../../ui/Section.svelte'
+  import type { Chat } from '../chat.svelte'
   import { t } from '../i18n'
-
-  /** The client's calls that set and clear each flag. */
-  const CALLS = {
-    pinned: ['pin', 'unpin'],
-    archived: ['archive', 'unarchive'],
-    muted: ['mute', 'unmute'],
-  } as const
-  type Flag = keyof typeof CALLS
+  import DeleteHistoryDialog from './DeleteHistoryDialog.svelte'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
-  /** What the user chose, until the cluster refuses it or the stored value agrees. */
-  const chosen = $state<Partial<Record<Flag, boolean>>>({})
-  const flags = Object.keys(CALLS) as Flag[]
-  let problem = $state('')
-
-  $effect(() => {
-    for (const flag of flags)
-      if (chosen[flag] === (conversation[flag] ?? false)) delete chosen[flag]
+  const levelGroup = $props.id()
+  const { inbox } = $derived(chat.client)
+  const { peer } = $derived(conversation)
+  /** The store has each choice a moment after the click, and the controls must not jump back meanwhile. */
+  const stored = $derived.by(() => {
+    const { pinned = false, archived = false } = conversation
+    return JSON.stringify({ level: notificationLevel(conversation), pinned, archived })
   })
+  let chosen: { level: ReturnType<typeof notificationLevel>; pinned: boolean; archived: boolean } =
+    $derived(JSON.parse(stored))
+  /** Nobody is mentioned in a direct conversation. */
+  const levels = $derived(
+    (['all', 'mentions', 'none'] as const).filter(
+      (level) => level !== 'mentions' || peer.kind === 'group' || chosen.level === level,
+    ),
+  )
+  let problem = $state('')
+  let isDeleting = $state(false)
 
-  async function change(flag: Flag, value: boolean) {
-    chosen[flag] = value
-    problem = await chat.attempt(() => chat.client[CALLS[flag][value ? 0 : 1]](conversation.peer))
-    if (problem) delete chosen[flag]
+  async function change(choice: Partial<typeof chosen>, call: () => Promise<void>) {
+    chosen = { ...chosen, ...choice }
+    problem = ''
+    problem = await chat.notices.attempt(call)
   }
 </script>
 
-<Section title={t('inbox.title')}>
+<Section title={t('notifications.title')}>
   <div>
-    {#each flags as flag (flag)}
+    {#each levels as level (level)}
       <label class="choice">
         <input
-          type="checkbox"
-          bind:checked={
-            () => chosen[flag] ?? conversation[flag] ?? false, (value) => change(flag, value)
-          }
+          type="radio"
+          name={levelGroup}
+          checked={chosen.level === level}
+          onchange={() => change({ level }, () => inbox.setNotifications(peer, level))}
         />
-        {t(`inbox.${flag}`)}
+        {t(`level.${level}`)}
       </label>
     {/each}
   </div>
-  {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
+  {#if chosen.level === 'mentions' && conversation.encrypted}<p class="small soft">
+      {t('level.encryptedMentions')}
+    </p>{/if}
 </Section>
+<Section title={t('inbox.title')}>
+  <div>
+    <label class="choice">
+      <input
+        type="checkbox"
+        bind:checked={
+          () => chosen.pinned,
+          (pinned) => change({ pinned }, () => (pinned ? inbox.pin(peer) : inbox.unpin(peer)))
+        }
+      />
+      {t('inbox.pinned')}
+    </label>
+    <label class="choice">
+      <input
+        type="checkbox"
+        bind:checked={
+          () => chosen.archived,
+          (archived) =>
+            change({ archived }, () => (archived ? inbox.archive(peer) : inbox.unarchive(peer)))
+        }
+      />
+      {t('inbox.archived')}
+    </label>
+  </div>
+  {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
+  <!-- An element that shows one conversation has no list to mark it in, or to remove it from. -->
+  {#if chat.host.kind !== 'conversation'}
+    <div class="buttons">
+      <button class="outlined" onclick={() => chat.markUnread(conversation)}>
+        {t('inbox.markUnread')}
+      </button>
+      <button class="outlined bad" onclick={() => (isDeleting = true)}>
+        {t('history.delete')}
+      </button>
+    </div>
+  {/if}
+</Section>
+{#if isDeleting}<DeleteHistoryDialog
+    {chat}
+    {conversation}
+    close={() => (isDeleting = false)}
+  />{/if}
+
+<style>
+  .buttons {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0.5rem;
+  }
+</style>

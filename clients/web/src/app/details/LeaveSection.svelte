@@ -7,17 +7,17 @@
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
   const { kind } = $derived(conversation)
-  const title = $derived(chat.titleOf(conversation))
+  const title = $derived(chat.titles.of(conversation))
   let asking = $state<'leave' | 'delete'>()
 
   function run(action: 'leave' | 'delete'): Promise<string> {
     const model = chat
     const groupId = conversation.peer.name
-    return model.attempt(
+    return model.notices.attempt(
       async () => {
         await (action === 'leave'
-          ? model.client.leaveGroup(groupId)
-          : model.client.deleteGroup(groupId))
+          ? model.client.groups.leave(groupId)
+          : model.client.groups.delete(groupId))
         model.show(undefined)
       },
       action === 'leave' ? { not_allowed: t('leave.lastOwner') } : {},
@@ -26,7 +26,7 @@
 </script>
 
 <div class="sheet-actions">
-  {#if chat.can(conversation, 'leave')}<button
+  {#if chat.access.can(conversation, 'leave')}<button
       class="bad"
       onclick={() => {
         asking = 'leave'
@@ -34,7 +34,7 @@
     >
       {t('leave.open.leave', { kind })}
     </button>{/if}
-  {#if chat.can(conversation, 'destroy')}<button
+  {#if chat.access.can(conversation, 'destroy')}<button
       class="bad"
       onclick={() => {
         asking = 'delete'

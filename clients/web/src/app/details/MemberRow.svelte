@@ -20,18 +20,18 @@
   const { chat, conversation, group, member, changed }: Props = $props()
   const { userId, role } = $derived(member)
   const name = $derived(chat.labelOf(userId))
-  const mayRemove = $derived(chat.can(conversation, 'remove'))
-  const mayBan = $derived(chat.can(conversation, 'moderate'))
+  const mayRemove = $derived(chat.access.can(conversation, 'remove'))
+  const mayBan = $derived(chat.access.can(conversation, 'moderate'))
   let open = $state(false)
   let more = $state<HTMLElement>()
   let asking = $state<'remove' | 'ban' | 'owner'>()
   let problem = $state('')
 
   function run(action: 'remove' | 'ban' | Role): Promise<string> {
-    return chat.attempt(async () => {
-      if (action === 'remove') await chat.client.removeMember(group.groupId, userId)
-      else if (action === 'ban') await chat.client.ban(group.groupId, userId)
-      else await chat.client.setRole(group.groupId, userId, action)
+    return chat.notices.attempt(async () => {
+      if (action === 'remove') await chat.client.groups.removeMember(group.groupId, userId)
+      else if (action === 'ban') await chat.client.groups.ban(group.groupId, userId)
+      else await chat.client.groups.setRole(group.groupId, userId, action)
       await changed(action === 'remove' || action === 'ban')
     })
   }

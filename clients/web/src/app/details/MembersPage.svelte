@@ -54,7 +54,9 @@
     )
   })
   const awaitsNames = $derived(
-    prefix !== '' && chat.online && candidates.some(({ userId }) => !chat.people.profile(userId)),
+    prefix !== '' &&
+      chat.connection.online &&
+      candidates.some(({ userId }) => !chat.people.profile(userId)),
   )
 
   /** Fetches the page after `after`, or without it the first one. */
@@ -62,16 +64,17 @@
     const request = (requests += 1)
     const wanted = prefix
     loading = true
-    const failure = await chat.attempt(async () => {
+    const failure = await chat.notices.attempt(async () => {
       const page =
         wanted && !isValidId(`${wanted}a`)
           ? { members: [], next: null }
-          : await chat.client.listMembers(group.groupId, {
+          : await chat.client.groups.listMembers(group.groupId, {
               after: after ?? cursorBefore(wanted),
               limit: PAGE_SIZE,
             })
       if (wanted)
-        named ??= (await chat.client.listMembers(group.groupId, { limit: NAMED_MAX })).members
+        named ??= (await chat.client.groups.listMembers(group.groupId, { limit: NAMED_MAX }))
+          .members
       if (request !== requests) return
       fetched = [...(after ? fetched : []), ...page.members]
       next = page.next?.startsWith(wanted) ? page.next : null
@@ -93,7 +96,7 @@
     if (next && members.length < limit) void fetchPage(next)
   }
   async function add(users: string[]) {
-    await chat.client.addMembers(group.groupId, users)
+    await chat.client.groups.addMembers(group.groupId, users)
     named = undefined
     await Promise.all([reload(), isPaged && fetchPage()])
   }
@@ -106,7 +109,7 @@
   }
 </script>
 
-{#if chat.can(conversation, 'invite')}<button
+{#if chat.access.can(conversation, 'invite')}<button
     class="main"
     onclick={() => {
       adding = true

@@ -35,7 +35,7 @@
   {close}
   disabled={selected.length === 0}
   confirm={() =>
-    chat.attempt(() => run([...selected]), {
+    chat.notices.attempt(() => run([...selected]), {
       blocked: t('members.blockedYou'),
       banned: t('members.banned'),
     })}

@@ -14,7 +14,9 @@
   async function rename(event: SubmitEvent) {
     event.preventDefault()
     const wanted = name.trim()
-    problem = await chat.attempt(() => chat.client.renameGroup(conversation.peer.name, wanted))
+    problem = await chat.notices.attempt(() =>
+      chat.client.groups.rename(conversation.peer.name, wanted),
+    )
     saved = problem ? '' : wanted
   }
 </script>

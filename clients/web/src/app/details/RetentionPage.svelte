@@ -19,7 +19,7 @@
 
   const describe = (seconds: number) => (seconds > 0 ? formatDuration(seconds) : t('retention.off'))
   const save = () =>
-    chat.attempt(() => chat.client.setRetention(peer, chosen), {
+    chat.notices.attempt(() => chat.client.inbox.setRetention(peer, chosen), {
       no_such_conversation: t('retention.needsMessage'),
     })
 
@@ -37,7 +37,7 @@
       ? t('retention.current', { kind, duration: describe(current) })
       : t('retention.currentOff')}
   </p>
-  {#if chat.can(conversation, 'retention')}
+  {#if chat.access.can(conversation, 'retention')}
     <form onsubmit={submit}>
       <div role="radiogroup" aria-label={t('retention.period')}>
         {#each periods as seconds (seconds)}

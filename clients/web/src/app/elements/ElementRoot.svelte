@@ -19,7 +19,7 @@
       const { loading, ...counts } = total!()
       return loading ? undefined : counts
     }
-    const { unread = 0, unreadCapped = false } = chat?.open ?? {}
+    const { unread = 0, unreadCapped = false } = chat?.current.conversation ?? {}
     return { messages: unread, conversations: Math.min(unread, 1), capped: unreadCapped }
   })
   /** The application starts without a badge. */

@@ -30,7 +30,7 @@ export function toChatConversation(chat: Chat, conversation: Conversation): api.
   const { peer, tags = [], custom = {}, otherMembers = [] } = conversation
   return {
     ...toOpenConversation(peer),
-    name: chat.defaultTitleOf(conversation),
+    name: chat.titles.standard(conversation),
     tags: [...tags],
     custom: structuredClone(custom),
     otherMembers: (peer.kind === 'direct' ? [peer.name] : otherMembers).map((userId) => ({

@@ -200,7 +200,7 @@ abstract class SynodElement extends BaseElement {
 
   #select(chat: Chat): void {
     chat.invitation = this.invitation ?? ''
-    chat.select(this.#peer())
+    chat.current.select(this.#peer())
   }
 
   #createChat(client: Client): Chat {
@@ -227,7 +227,7 @@ abstract class SynodElement extends BaseElement {
       actionsFor: (message) => this.#actionsFor(chat, message),
     })
     client.on('message', ({ message }) => {
-      const isShown = this.kind === 'chat' || message.conversation === chat.open?.id
+      const isShown = this.kind === 'chat' || message.conversation === chat.current.conversation?.id
       if (isShown && chat === this.#session.chat)
         this.#emit('synod-message', toChatMessage(chat, message))
     })

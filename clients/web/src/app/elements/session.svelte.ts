@@ -199,6 +199,6 @@ export class Session {
     if (!chat) return
     this.chat = undefined
     flushSync() // The composer saves its draft when it is destroyed.
-    chat.close().catch((error: unknown) => chat.showError(error))
+    chat.close().catch((error: unknown) => chat.notices.showError(error))
   }
 }

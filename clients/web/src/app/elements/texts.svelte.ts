@@ -9,10 +9,20 @@ let current = ''
 /** Changes whenever the texts do. Reactive. */
 export const textsVersion = (): number => version
 
+/** English needs no catalogue, so nothing has changed then. */
+function onLoaded(): void {
+  if (!/^en\b/i.test(t.locale.lang)) version += 1
+}
+
+/** Shows the texts in the browser's language, until the application sets its own. */
+export function useBrowserLanguage(): void {
+  void t.useBrowserLanguage().then(onLoaded)
+}
+
 export const setTexts: typeof api.setTexts = (texts, language) => {
   const wanted = JSON.stringify([texts, language])
   if (wanted === current) return
-  t.use(texts, language)
+  void t.use(texts, language).then(onLoaded)
   current = wanted
   version += 1
   const unknown = Object.keys(texts).filter((key) => !isTextKey(key))

@@ -10,7 +10,7 @@
 
   $effect(() => {
     const waiting = new AbortController()
-    void chat
+    void chat.notices
       .attempt(() => chat.client.identity.approved(waiting.signal))
       .then((text) => {
         problem = text

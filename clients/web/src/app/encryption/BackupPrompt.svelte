@@ -5,10 +5,10 @@
 
   const { chat }: { chat: Chat } = $props()
   const hasEncrypted = $derived(
-    chat.open?.encrypted ||
-      chat.recent.conversations.some((row) => row.encrypted) ||
+    chat.current.conversation?.encrypted ||
+      chat.inbox.recent.conversations.some((row) => row.encrypted) ||
       // Of older conversations, only a backup tells that some are encrypted.
-      (chat.recent.hasMore && chat.backup.status.state !== 'none'),
+      (chat.inbox.recent.hasMore && chat.backup.status.state !== 'none'),
   )
   const reason = $derived.by(() => {
     if (!hasEncrypted) return undefined

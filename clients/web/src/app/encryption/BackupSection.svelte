@@ -23,7 +23,7 @@
     if (busy) return
     busy = true
     problem = ''
-    problem = await chat.attempt(call)
+    problem = await chat.notices.attempt(call)
     busy = false
   }
   async function unlock(event: SubmitEvent) {
@@ -39,7 +39,7 @@
     if (!problem) entered = ''
   }
   async function refresh() {
-    const failure = await chat.attempt(() => chat.client.keyBackup.refresh())
+    const failure = await chat.notices.attempt(() => chat.client.keyBackup.refresh())
     if (status.state === 'unknown') problem = failure
   }
   void refresh()
@@ -121,7 +121,7 @@
   <Confirm
     title={t('backup.replaceTitle')}
     action={t('backup.replaceAction')}
-    confirm={() => chat.attempt(() => backup.create('replace'))}
+    confirm={() => chat.notices.attempt(() => backup.create('replace'))}
     {close}
   >
     <p>{status.state === 'locked' ? t('backup.replaceLocked') : t('backup.replaceActive')}</p>
@@ -130,7 +130,7 @@
   <Confirm
     title={t('backup.deleteTitle')}
     action={t('backup.deleteAction')}
-    confirm={() => chat.attempt(chat.client.keyBackup.delete)}
+    confirm={() => chat.notices.attempt(chat.client.keyBackup.delete)}
     {close}
   >
     <p>{t('backup.deleteConsequences')}</p>

@@ -27,7 +27,7 @@
   const { peer, encrypted, encryptionRequested, encryptionRefused } = $derived(conversation)
   const name = $derived(peer.kind === 'direct' ? chat.nameOf(peer.name) : '')
   // svelte-ignore state_referenced_locally (a dialog belongs to one conversation)
-  const verifications = observe(chat.client.verifications(conversation.peer))
+  const verifications = observe(chat.client.encryption.verifications(conversation.peer))
   const { members, loading } = $derived(verifications())
   // svelte-ignore state_referenced_locally (there is one client)
   const identity = observe(chat.client.identity)
@@ -35,11 +35,13 @@
   async function enable() {
     busy = true
     // The user knows of a cancellation, since they asked for it.
-    problem = await chat.attempt(() => chat.client.encrypt(peer), { encryption_cancelled: '' })
+    problem = await chat.notices.attempt(() => chat.client.encryption.enable(peer), {
+      encryption_cancelled: '',
+    })
     busy = false
   }
   const cancel = () =>
-    chat.client.cancelEncryption(peer).catch((error: unknown) => chat.showError(error))
+    chat.client.encryption.cancel(peer).catch((error: unknown) => chat.notices.showError(error))
 </script>
 
 <Sheet title={encrypted ? t('encryption.titleOn') : t('encryption.titleOff')} {close}>

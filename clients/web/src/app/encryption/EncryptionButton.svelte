@@ -1,4 +1,4 @@
-<!-- Shows in the header whether a conversation is encrypted and verified, and opens the dialog about it. -->
+<!-- Shows in the header that a conversation is encrypted, or is about to be, and whether it is verified, and opens the dialog about it. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
@@ -12,13 +12,13 @@
     onclick,
   }: { chat: Chat; conversation: Conversation; onclick: () => void } = $props()
   // svelte-ignore state_referenced_locally (a header belongs to one conversation)
-  const verifications = observe(chat.client.verifications(conversation.peer))
+  const verifications = observe(chat.client.encryption.verifications(conversation.peer))
   const state = $derived.by(() => {
     if (!conversation.encrypted) return 'off'
     if (conversation.pausedBy || conversation.unapprovedDevices) return 'warning'
     return verifications().verified ? 'verified' : 'on'
   })
-  const ICONS = { off: 'unlocked', on: 'lock', verified: 'verified', warning: 'warning' } as const
+  const ICONS = { off: 'queued', on: 'lock', verified: 'verified', warning: 'warning' } as const
 </script>
 
 <button

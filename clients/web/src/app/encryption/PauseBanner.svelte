@@ -6,8 +6,8 @@
   import type { Conversation } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Confirm from '../../ui/Confirm.svelte'
-  import DevicesSection from '../settings/DevicesSection.svelte'
-  import Encryption from './Encryption.svelte'
+  import Lazy from '../common/Lazy.svelte'
+  import { dialogs } from '../lazy-modules'
   import Icon from '../../ui/Icon.svelte'
   import Sheet from '../../ui/Sheet.svelte'
   import { formatList, formatProblem } from '../format'
@@ -20,16 +20,20 @@
     { kind: 'compare' | 'unverify'; users: string[] } | { kind: 'devices' } | undefined
   >()
   // svelte-ignore state_referenced_locally (a banner belongs to one conversation)
-  const verifications = observe(chat.client.verifications(conversation.peer))
+  const verifications = observe(chat.client.encryption.verifications(conversation.peer))
   // svelte-ignore state_referenced_locally (there is one client)
   const identity = observe(chat.client.identity)
   const isOther = (user: string) => user !== chat.client.userId
   const hasChanged = (user: string) =>
     verifications().members.some(({ userId, state }) => userId === user && state === 'changed')
   const dismiss = () =>
-    chat.client.dismissWarnings(conversation.peer).catch((error: unknown) => chat.showError(error))
+    chat.client.encryption
+      .dismissWarnings(conversation.peer)
+      .catch((error: unknown) => chat.notices.showError(error))
   const cancel = () =>
-    chat.client.cancelEncryption(conversation.peer).catch((error: unknown) => chat.showError(error))
+    chat.client.encryption
+      .cancel(conversation.peer)
+      .catch((error: unknown) => chat.notices.showError(error))
   const isRequested = $derived(conversation.encryptionRequested && !conversation.encrypted)
   const close = () => {
     dialog = undefined
@@ -39,13 +43,15 @@
     names: formatList(users.map((user) => chat.labelOf(user))),
   })
   const unverify = (users: string[]) =>
-    chat.attempt(() => Promise.all(users.map((user) => chat.client.unverify(user))))
+    chat.notices.attempt(() =>
+      Promise.all(users.map((user) => chat.client.encryption.unverify(user))),
+    )
 </script>
 
-{#if chat.encryptionBlocked && (conversation.encrypted || isRequested)}
+{#if chat.notices.encryptionBlocked && (conversation.encrypted || isRequested)}
   <div class="banner">
     <span class="problem"><Icon name="warning" /></span>
-    <p role="alert">{formatProblem(chat.encryptionBlocked)}</p>
+    <p role="alert">{formatProblem(chat.notices.encryptionBlocked)}</p>
   </div>
 {:else if conversation.pausedBy && !conversation.left}
   {@const users = conversation.pausedBy.filter(isOther)}
@@ -122,9 +128,16 @@
   </div>
 {/if}
 {#if dialog?.kind === 'compare'}
-  <Encryption {chat} {conversation} user={dialog.users[0]} {close} />
+  {@const user = dialog.users[0]}
+  <Lazy source={dialogs} {close}>
+    {#snippet children({ Encryption })}<Encryption {chat} {conversation} {user} {close} />{/snippet}
+  </Lazy>
 {:else if dialog?.kind === 'devices'}
-  <Sheet title={t('devices.title')} {close}><DevicesSection {chat} /></Sheet>
+  <Lazy source={dialogs} {close}>
+    {#snippet children({ DevicesSection })}<Sheet title={t('devices.title')} {close}>
+        <DevicesSection {chat} />
+      </Sheet>{/snippet}
+  </Lazy>
 {:else if dialog}
   {@const { users } = dialog}
   <Confirm

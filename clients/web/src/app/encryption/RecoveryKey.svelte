@@ -9,7 +9,7 @@
   let outcome = $state('')
 
   async function copy() {
-    const problem = await chat.attempt(() => navigator.clipboard.writeText(recoveryKey))
+    const problem = await chat.notices.attempt(() => navigator.clipboard.writeText(recoveryKey))
     outcome = problem ? t('recoveryKey.notCopied') : t('recoveryKey.copied')
   }
 

@@ -20,7 +20,7 @@
   <Confirm
     title={t('approval.resetTitle')}
     action={t('approval.resetAction')}
-    confirm={() => chat.attempt(chat.client.identity.reset)}
+    confirm={() => chat.notices.attempt(chat.client.identity.reset)}
     close={() => {
       isAsking = false
     }}

@@ -28,8 +28,8 @@
   })
 
   function load() {
-    return chat.attempt(async () => {
-      current = await chat.client.safetyNumber(conversation.peer, member.userId)
+    return chat.notices.attempt(async () => {
+      current = await chat.client.encryption.safetyNumber(conversation.peer, member.userId)
       shown ??= current
       isLoaded = true
     })
@@ -38,8 +38,10 @@
   async function toggle() {
     const { client } = chat
     const { userId } = member
-    problem = await chat.attempt(() =>
-      isVerified ? client.unverify(userId) : client.verify(conversation.peer, shown!, userId),
+    problem = await chat.notices.attempt(() =>
+      isVerified
+        ? client.encryption.unverify(userId)
+        : client.encryption.verify(conversation.peer, shown!, userId),
     )
     if (problem) await load()
   }

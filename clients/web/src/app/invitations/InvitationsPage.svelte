@@ -28,7 +28,7 @@
     event.preventDefault()
     busy = true
     status = ''
-    problem = await chat.attempt(() =>
+    problem = await chat.notices.attempt(() =>
       chat.client.invitations.create(groupId, { ttlSeconds }).then(load),
     )
     busy = false
@@ -44,14 +44,14 @@
     }
   }
   function revoke(): Promise<string> {
-    return chat.attempt(async () => {
+    return chat.notices.attempt(async () => {
       await chat.client.invitations.revoke(invitationToken(revoking?.link ?? ''))
       await load()
       status = t('invitations.revoked')
     })
   }
   $effect(() => {
-    void chat.attempt(load).then((failure) => {
+    void chat.notices.attempt(load).then((failure) => {
       problem = failure
     })
   })

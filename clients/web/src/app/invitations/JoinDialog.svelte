@@ -17,9 +17,9 @@
   let problem = $state('')
 
   $effect(() => {
-    void chat.online // Try again after a reconnect.
+    void chat.connection.online // Try again after a reconnect.
     if (preview) return
-    void chat
+    void chat.notices
       .attempt(async () => {
         preview = await chat.client.invitations.preview(token)
       }, REFUSALS)
@@ -30,7 +30,7 @@
 
   // Both replace the URL, so that the token does not stay in the tab's history.
   const join = () =>
-    chat.attempt(
+    chat.notices.attempt(
       async () => chat.show(await chat.client.invitations.accept(token), { replace: true }),
       REFUSALS,
     )

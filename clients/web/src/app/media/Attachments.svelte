@@ -11,25 +11,24 @@
   import { attachedFile } from './files'
   import Thumbnail from './Thumbnail.svelte'
   import VideoPlayer from './VideoPlayer.svelte'
-  import Viewer from './Viewer.svelte'
+  import Lazy from '../common/Lazy.svelte'
+  import { viewer } from '../lazy-modules'
 
   const { chat, message }: { chat: Chat; message: Pick<Message, 'uris' | 'attachments'> } = $props()
   const files = $derived(message.uris.map((uri) => attachedFile(uri, message.attachments)))
   const pictures = $derived(files.filter(({ kind }) => kind === 'picture'))
   /** The position in `pictures` at which the viewer was opened. */
   let viewed = $state<number>()
+  const close = () => (viewed = undefined)
 </script>
 
-<FileList>
-  {#snippet tiles()}
-    {#each pictures as file, at (`${at} ${file.uri}`)}<Thumbnail
+<FileList {pictures}>
+  {#snippet picture(index)}
+    {#key pictures[index]?.uri}<Thumbnail
         {chat}
-        {file}
-        isTile={pictures.length > 1}
-        open={() => {
-          viewed = at
-        }}
-      />{/each}
+        file={pictures[index]!}
+        open={() => (viewed = index)}
+      />{/key}
   {/snippet}
   {#each files as file, at (`${at} ${file.uri}`)}
     {#if file.kind === 'video'}<VideoPlayer {chat} {file} />
@@ -52,14 +51,16 @@
     {/if}
   {/each}
 </FileList>
-{#if viewed !== undefined && viewed < pictures.length}<Viewer
-    {chat}
-    {pictures}
-    first={viewed}
-    close={() => {
-      viewed = undefined
-    }}
-  />{/if}
+{#if viewed !== undefined && viewed < pictures.length}
+  <Lazy source={viewer} {close}>
+    {#snippet children({ default: Viewer })}<Viewer
+        {chat}
+        {pictures}
+        first={viewed ?? 0}
+        {close}
+      />{/snippet}
+  </Lazy>
+{/if}
 
 <style>
   a {

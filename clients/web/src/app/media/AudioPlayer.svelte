@@ -1,4 +1,4 @@
-<!-- A voice note or audio file. It loads when the user first plays it. -->
+<!-- A voice note or audio file. It loads when the user first plays it. With `recording`, it plays that instead of the file's URI. -->
 <script lang="ts" module>
   /** The element that played last, which is paused when another one starts. */
   let lastPlayed: HTMLAudioElement | undefined
@@ -12,7 +12,7 @@
   import { formatPlayTime, type AttachedFile } from './files'
   import { Transfer } from './transfer.svelte'
 
-  const { chat, file }: { chat: Chat; file: AttachedFile } = $props()
+  const { chat, file, recording }: { chat: Chat; file: AttachedFile; recording?: Blob } = $props()
   const transfer = new Transfer()
   let audio: HTMLAudioElement
   let isLoaded = $state(false)
@@ -31,12 +31,12 @@
     if (transfer.isRunning) return transfer.cancel()
     if (isPlaying) return audio.pause()
     if (!isLoaded) {
-      if (
-        !(await transfer.run((options) =>
-          chat.client.files.attach(audio, file.uri, { ...options, onError }),
-        ))
-      )
-        return
+      const isAttached = await transfer.run(async (options) => {
+        if (!recording) return chat.client.files.attach(audio, file.uri, { ...options, onError })
+        const url = (audio.src = URL.createObjectURL(recording))
+        options.signal.addEventListener('abort', () => URL.revokeObjectURL(url))
+      })
+      if (!isAttached) return
       isLoaded = true
       if (position > 0) audio.currentTime = position
     }
@@ -100,7 +100,7 @@
       </span>{/if}
   </div>
   {#if transfer.problem}<p class="small problem" role="alert">{transfer.problem}</p>{/if}
-  {#if !file.voice || transfer.problem}<FileRow {chat} {file} />{/if}
+  {#if !recording && (!file.voice || transfer.problem)}<FileRow {chat} {file} />{/if}
 </div>
 
 <style>

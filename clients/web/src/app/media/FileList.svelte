@@ -1,12 +1,37 @@
-<!-- The layout of a message's files, which is the same before and after it is sent. -->
+<!-- The layout of a message's files, which is the same before and after it is sent. Several pictures form an album. -->
 <script lang="ts">
   import type { Snippet } from 'svelte'
+  import type { MediaInfo } from '@synod/sdk'
+  import { albumRows, frameSize } from './files'
+  import Frame from './Frame.svelte'
 
-  const { tiles, children }: { tiles: Snippet; children: Snippet } = $props()
+  interface Props {
+    pictures: MediaInfo[]
+    /** Draws the picture with this index. */
+    picture: Snippet<[number]>
+    /** The other files. */
+    children: Snippet
+  }
+  const { pictures, picture, children }: Props = $props()
 </script>
 
 <div class="files">
-  <div class="tiles">{@render tiles()}</div>
+  {#if pictures.length === 1}<Frame size={frameSize(pictures[0]!, 'single')}>
+      {@render picture(0)}
+    </Frame>
+  {:else if pictures.length > 1}
+    <div class="album">
+      {#each albumRows(pictures) as row, at (at)}
+        <div class="row" style:aspect-ratio={row.reduce((sum, { ratio }) => sum + ratio, 0)}>
+          {#each row as { index, ratio } (index)}
+            <div class="tile" style:flex-grow={10 * ratio}>
+              <Frame>{@render picture(index)}</Frame>
+            </div>
+          {/each}
+        </div>
+      {/each}
+    </div>
+  {/if}
   {@render children()}
 </div>
 
@@ -17,13 +42,20 @@
     gap: 0.3rem;
     margin: 0.3rem 0 0.2rem;
   }
-  .tiles {
-    display: flex;
-    flex-wrap: wrap;
-    align-items: center;
-    gap: 0.3rem;
+  .album {
+    display: grid;
+    gap: 2px;
+    width: 24rem;
+    max-width: 100%;
+    border-radius: 0.6rem;
+    overflow: hidden;
   }
-  .tiles:not(:has(:global(*))) {
-    display: none;
+  .row {
+    display: flex;
+    gap: 2px;
+  }
+  .tile {
+    position: relative;
+    flex-basis: 0;
   }
 </style>

@@ -6,8 +6,7 @@
   import { cleanFileName, formatSize } from '../format'
   import { t } from '../i18n'
   import FileList from './FileList.svelte'
-  import { fileKind, frameSize } from './files'
-  import Frame from './Frame.svelte'
+  import { fileKind } from './files'
   import LocalPicture from './LocalPicture.svelte'
 
   const { chat, message }: { chat: Chat; message: PendingMessage } = $props()
@@ -40,14 +39,11 @@
     ></progress>{/if}
 {/snippet}
 
-<FileList>
-  {#snippet tiles()}
-    {#each pictures as file (file.index)}
-      <Frame size={frameSize(file, pictures.length > 1 ? 'tile' : 'single')}>
-        <LocalPicture read={() => chat.client.files.pending(message.messageId, file.index)} />
-        <div class="over">{@render progress(file)}</div>
-      </Frame>
-    {/each}
+<FileList {pictures}>
+  {#snippet picture(index)}
+    {@const file = pictures[index]!}
+    <LocalPicture read={() => chat.client.files.pending(message.messageId, file.index)} />
+    <div class="over">{@render progress(file)}</div>
   {/snippet}
   {#each files.filter(({ isPicture }) => !isPicture) as file (file.index)}
     <div>

@@ -1,4 +1,4 @@
-<!-- A picture in a message. It loads when it is nearly in view, and opens the viewer. -->
+<!-- A picture in a message, inside a `Frame`. It loads when it is nearly in view, and opens the viewer. -->
 <script lang="ts">
   import { untrack } from 'svelte'
   import { SynodError } from '@synod/sdk'
@@ -6,21 +6,14 @@
   import Icon from '../../ui/Icon.svelte'
   import { formatSize } from '../format'
   import { t } from '../i18n'
-  import { frameSize, type AttachedFile } from './files'
-  import Frame from './Frame.svelte'
+  import type { AttachedFile } from './files'
   import { PictureLoader } from './picture.svelte'
   import { whenNear } from './transfer.svelte'
 
-  const {
-    chat,
-    file,
-    isTile,
-    open,
-  }: { chat: Chat; file: AttachedFile; isTile: boolean; open: () => void } = $props()
+  const { chat, file, open }: { chat: Chat; file: AttachedFile; open: () => void } = $props()
   /** A larger picture is downloaded only by the viewer. */
   const AUTOMATIC_BYTES_MAX = 12 << 20
   const loader = new PictureLoader()
-  const size = $derived(frameSize(file, isTile ? 'tile' : 'single'))
   const failure = $derived(loader.error instanceof SynodError ? loader.error : undefined)
   const label = $derived(t('media.view', { name: file.name }))
   const isLarge = $derived(file.size > AUTOMATIC_BYTES_MAX)
@@ -28,32 +21,28 @@
   function load() {
     if (!isLarge)
       loader.load((options) =>
-        chat.client.download(file.uri, { ...options, maxBytes: AUTOMATIC_BYTES_MAX }),
+        chat.client.files.download(file.uri, { ...options, maxBytes: AUTOMATIC_BYTES_MAX }),
       )
   }
   $effect(() => {
-    if (chat.online)
+    if (chat.connection.online)
       untrack(() => {
         if (failure?.retryable) load()
       })
   })
 </script>
 
-<Frame {size}>
-  <button onclick={open} aria-label={loader.picture && label} {@attach whenNear(load)}>
-    {#if loader.picture}
-      <img src={loader.picture.url} alt={file.name} draggable="false" />
-    {:else}
-      <Icon name={loader.error && failure?.code !== 'too_large' ? 'failed' : 'picture'} />
-      <span class="sr-only">{label}</span>
-      {#if size.width >= 120 && size.height >= 100}
-        <span class="cut small" dir="auto" aria-hidden="true">{file.name}</span>
-        {#if isLarge}<span class="small">{formatSize(file.size)}</span>
-        {:else if failure?.code !== 'too_large'}<span class="small">{loader.problem}</span>{/if}
-      {/if}
-    {/if}
-  </button>
-</Frame>
+<button onclick={open} aria-label={loader.picture && label} {@attach whenNear(load)}>
+  {#if loader.picture}
+    <img src={loader.picture.url} alt={file.name} draggable="false" />
+  {:else}
+    <Icon name={loader.error && failure?.code !== 'too_large' ? 'failed' : 'picture'} />
+    <span class="sr-only">{label}</span>
+    <span class="cut small" dir="auto" aria-hidden="true">{file.name}</span>
+    {#if isLarge}<span class="small">{formatSize(file.size)}</span>
+    {:else if failure?.code !== 'too_large'}<span class="small">{loader.problem}</span>{/if}
+  {/if}
+</button>
 
 <style>
   button {
@@ -67,5 +56,10 @@
   }
   span {
     max-width: 90%;
+  }
+  @container (width < 120px) or (height < 100px) {
+    .small {
+      display: none;
+    }
   }
 </style>

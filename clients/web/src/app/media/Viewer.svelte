@@ -1,12 +1,17 @@
-<!-- Shows a message's pictures over the whole page. Arrow keys move between them, and a click zooms. -->
+<!--
+  Shows a message's pictures over the whole page. PhotoSwipe does the swiping, zooming and panning. The
+  buttons and keys are ours, because its own are made from HTML strings, which a page with Trusted Types forbids.
+-->
 <script lang="ts">
-  import { tick, untrack } from 'svelte'
+  import { onMount, untrack } from 'svelte'
+  import PhotoSwipe, { type SlideData } from 'photoswipe'
+  import 'photoswipe/style.css'
+  import { openPicture, type Picture } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import { containEscape } from '../../ui/escape'
   import Icon from '../../ui/Icon.svelte'
   import { t } from '../i18n'
   import type { AttachedFile } from './files'
-  import { PictureLoader } from './picture.svelte'
   import { saveFile, Transfer } from './transfer.svelte'
 
   const {
@@ -15,43 +20,99 @@
     first,
     close,
   }: { chat: Chat; pictures: AttachedFile[]; first: number; close: () => void } = $props()
-  const loader = new PictureLoader()
+  /** The distance that an arrow key moves a zoomed picture. */
+  const PAN_PX = 80
+  const loader = new Transfer()
   const saving = new Transfer()
   let dialog: HTMLDialogElement
   let stage: HTMLElement
   let index = $state(untrack(() => first))
   let isZoomed = $state(false)
+  /** The pictures that have loaded, by index. */
+  let loaded = $state.raw<Record<number, Picture>>({})
+  let gallery: PhotoSwipe
   const file = $derived(pictures[index]!)
-  /** Derived separately, so that a change to the message does not load the picture again. */
-  const uri = $derived(file.uri)
+  /** A slide of another type than `image` stays empty. */
+  const slides: SlideData[] = untrack(() => pictures.map(() => ({ type: 'loading' })))
 
-  $effect(() => {
+  onMount(() => {
     dialog.showModal()
     stage.focus()
-  })
-  $effect(() => {
-    const shown = uri
-    untrack(() => loader.load((options) => chat.client.download(shown, options)))
+    gallery = new PhotoSwipe({
+      dataSource: slides,
+      index,
+      appendToEl: stage,
+      getViewportSizeFn: () => ({ x: stage.clientWidth, y: stage.clientHeight }),
+      showHideAnimationType: 'none',
+      bgOpacity: 0,
+      tapAction: false,
+      wheelToZoom: true,
+      secondaryZoomLevel: ({ fit }) => Math.max(1, 2 * fit),
+      // The dialog and the buttons below take the place of these.
+      ...{ trapFocus: false, returnFocus: false, escKey: false, arrowKeys: false },
+      ...{
+        close: false,
+        zoom: false,
+        counter: false,
+        preloader: false,
+        arrowPrev: false,
+        arrowNext: false,
+      },
+    })
+    gallery.on('contentLoad', (event) => {
+      if (event.content.type !== 'loading') return
+      event.preventDefault()
+      event.content.element = document.createElement('div')
+    })
+    gallery.on('change', () => {
+      index = gallery.currIndex
+      isZoomed = false
+    })
+    gallery.on('zoomPanUpdate', ({ slide }) => {
+      if (slide === gallery.currSlide) isZoomed = slide.currZoomLevel > slide.zoomLevels.initial
+    })
+    gallery.on('close', () => dialog?.close())
+    gallery.init()
+    // It is no dialog of its own.
+    gallery.element?.removeAttribute('role')
+    return () => {
+      gallery.destroy()
+      for (const picture of Object.values(loaded)) picture.release()
+    }
   })
 
+  $effect(() => {
+    const wanted = index
+    untrack(() => void load(wanted))
+  })
+
+  function load(wanted: number) {
+    const { uri, name } = pictures[wanted]!
+    return loader.run(async (options) => {
+      if (loaded[wanted]) return
+      const picture = await openPicture(await chat.client.files.download(uri, options))
+      if (options.signal.aborted) return picture.release()
+      loaded = { ...loaded, [wanted]: picture }
+      slides[wanted] = { src: picture.url, width: picture.width, height: picture.height, alt: name }
+      gallery.refreshSlideContent(wanted)
+    })
+  }
+
   function step(by: number) {
-    index = (index + by + pictures.length) % pictures.length
-    isZoomed = false
+    gallery.goTo((index + by + pictures.length) % pictures.length)
   }
-  async function toggleZoom() {
-    isZoomed = !isZoomed
-    await tick()
-    stage.querySelector('img')?.scrollIntoView({ block: 'start', inline: 'center' })
-    stage.focus()
-  }
+
   function onKeydown(event: KeyboardEvent) {
     // The log behind the dialog has its own keys.
     event.stopPropagation()
-    const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key]
-    // While zoomed, the arrow keys scroll.
-    if (!by || isZoomed || event.altKey || event.metaKey) return
+    const [x, y] =
+      { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] }[event.key] ??
+      []
+    if (x === undefined || y === undefined || event.altKey || event.metaKey) return
     event.preventDefault()
-    step(stage.matches(':dir(rtl)') ? -by : by)
+    const slide = gallery.currSlide
+    if (isZoomed) slide?.panTo(slide.pan.x - x * PAN_PX, slide.pan.y - y * PAN_PX)
+    else if (x !== 0) step(x)
   }
 </script>
 
@@ -71,8 +132,8 @@
     </p>
     <button
       class="icon"
-      onclick={toggleZoom}
-      disabled={!loader.picture}
+      onclick={() => gallery.toggleZoom()}
+      disabled={!loaded[index]}
       aria-pressed={isZoomed}
       aria-label={t('viewer.zoom')}
       title={t('viewer.zoom')}
@@ -102,22 +163,17 @@
       aria-label={t('media.downloading', { name: file.name })}
     ></progress>{/if}
   {#if saving.problem}<p class="problem" role="alert">{saving.problem}</p>{/if}
-  <!-- svelte-ignore a11y_no_noninteractive_tabindex, a11y_click_events_have_key_events, a11y_no_noninteractive_element_interactions
-    (it scrolls, and the buttons above do what a click does) -->
+  <!-- PhotoSwipe lays its pictures out from left to right in every language, so the keys and buttons follow that. -->
   <div
     class="stage"
-    class:zoomed={isZoomed}
+    dir="ltr"
     bind:this={stage}
-    tabindex="0"
+    tabindex="-1"
     role="group"
     aria-label={file.name}
-    onclick={({ target }) => {
-      if (target instanceof HTMLImageElement) void toggleZoom()
-      else if (!isZoomed) dialog.close()
-    }}
-  >
-    {#if loader.picture}<img src={loader.picture.url} alt={file.name} draggable="false" />
-    {:else if loader.problem}<p role="alert">{loader.problem}</p>
+  ></div>
+  <div class="status">
+    {#if loader.problem}<p role="alert">{loader.problem}</p>
     {:else if loader.fraction !== undefined}<progress
         value={loader.fraction}
         aria-label={t('media.downloading', { name: file.name })}
@@ -125,10 +181,10 @@
   </div>
   {#if pictures.length > 1}
     <button class="icon previous" onclick={() => step(-1)} aria-label={t('viewer.previous')}>
-      <Icon name="back" />
+      <Icon name="previous" />
     </button>
     <button class="icon next" onclick={() => step(1)} aria-label={t('viewer.next')}>
-      <Icon name="back" />
+      <Icon name="next" />
     </button>
   {/if}
 </dialog>
@@ -184,47 +240,38 @@
     height: 0.3rem;
   }
   .problem,
-  .stage p {
+  .status p {
     padding: 0 1rem;
     text-align: center;
   }
   .stage {
+    position: relative;
     flex: 1;
     min-height: 0;
-    display: flex;
-    overflow: auto;
     outline: none;
-    overscroll-behavior: contain;
   }
-  .stage > * {
-    flex: none;
-    margin: auto;
-    max-width: 100%;
+  .stage > :global(.pswp) {
+    position: absolute;
+    z-index: 0;
   }
-  img {
-    max-height: 100%;
-    object-fit: contain;
-    cursor: zoom-in;
-  }
-  .zoomed img {
-    max-width: none;
-    max-height: none;
-    cursor: zoom-out;
+  .status {
+    position: absolute;
+    inset: 0;
+    display: grid;
+    place-items: center;
+    pointer-events: none;
   }
   .previous,
   .next {
     position: absolute;
     top: 50%;
     background: var(--raised);
+    rotate: -90deg;
   }
   .previous {
-    inset-inline-start: 0.6rem;
+    left: 0.6rem;
   }
   .next {
-    inset-inline-end: 0.6rem;
-  }
-  .next:dir(ltr),
-  .previous:dir(rtl) {
-    scale: -1 1;
+    right: 0.6rem;
   }
 </style>

@@ -1,7 +1,7 @@
 // Tests of the layout of attachments.
 
 import { expect, test } from 'vitest'
-import { attachedFile, formatPlayTime, frameSize } from './files'
+import { albumRows, attachedFile, formatPlayTime, frameSize } from './files'
 
 test.each([
   [900, 1600, 225, 400],
@@ -13,6 +13,18 @@ test.each([
   [0, 5, 352, 264],
 ])('a picture of %i × %i gets a frame of %i × %i', (width, height, ...expected) => {
   expect(Object.values(frameSize({ width, height }, 'single'))).toEqual(expected)
+})
+
+test.each([
+  [2, [2]],
+  [3, [1, 2]],
+  [4, [2, 2]],
+  [5, [2, 3]],
+  [7, [2, 2, 3]],
+])('an album of %i wide pictures has rows of %j, in order', (count, lengths) => {
+  const rows = albumRows(Array.from({ length: count }, () => ({ width: 30_000, height: 2 })))
+  expect(rows.map((row) => row.length)).toEqual(lengths)
+  expect(rows.flat()).toEqual(Array.from({ length: count }, (_, index) => ({ index, ratio: 1.8 })))
 })
 
 test('only raster images of this cluster are pictures', () => {

@@ -18,7 +18,8 @@ export interface FrameSize {
 }
 
 const SINGLE: FrameSize = { width: 352, height: 400 }
-const TILE: FrameSize = { width: 200, height: 160 }
+/** The ratio of width to height of a picture in an album is kept between these, by cropping it. */
+const TILE_RATIO = { min: 0.7, max: 1.8, unknown: 4 / 3 }
 /** A picture stays large enough to tap. */
 const PICTURE_MIN: FrameSize = { width: 48, height: 48 }
 /** A video has room for its controls. */
@@ -37,13 +38,10 @@ export function attachedFile(uri: string, attachments: Attachment[] | undefined)
 
 /**
  * Returns the space for a picture or video, which is fixed before it loads. It has the content's
- * shape unless that is too thin, or unknown. A tile is one of several pictures.
+ * shape unless that is too thin, or unknown.
  */
-export function frameSize(
-  { width, height }: MediaInfo,
-  style: 'single' | 'tile' | 'video',
-): FrameSize {
-  const max = style === 'tile' ? TILE : SINGLE
+export function frameSize({ width, height }: MediaInfo, style: 'single' | 'video'): FrameSize {
+  const max = SINGLE
   const min = style === 'video' ? VIDEO_MIN : PICTURE_MIN
   if (!width || !height) return { width: max.width, height: max.width * 0.75 }
   const scale = Math.min(1, max.width / width, max.height / height)
@@ -51,6 +49,23 @@ export function frameSize(
     width: Math.max(min.width, Math.round(width * scale)),
     height: Math.max(min.height, Math.round(height * scale)),
   }
+}
+
+/**
+ * Lays out several pictures as rows that all have the album's width. The pictures of a row have one height, so
+ * each takes a share of the width that follows its `ratio` of width to height. `index` is its position in `pictures`.
+ */
+export function albumRows(pictures: MediaInfo[]): { index: number; ratio: number }[][] {
+  const tiles = pictures.map(({ width, height }, index) => {
+    const ratio = width && height ? width / height : TILE_RATIO.unknown
+    return { index, ratio: Math.min(TILE_RATIO.max, Math.max(TILE_RATIO.min, ratio)) }
+  })
+  // A wide picture heads an album of three, cropped so that the album is not much higher than wide.
+  const hasHead = tiles.length === 3 && tiles[0]!.ratio > 1
+  const rows = hasHead ? [[{ ...tiles.shift()!, ratio: TILE_RATIO.max }]] : []
+  // Rows of two come first, as many as it takes for the rest to divide by three.
+  while (tiles.length > 0) rows.push(tiles.splice(0, tiles.length % 3 === 0 ? 3 : 2))
+  return rows
 }
 
 const whole = new Intl.NumberFormat(undefined, { useGrouping: false })

@@ -70,7 +70,7 @@ export async function saveFile(
   { uri, name }: AttachedFile,
   options: DownloadOptions,
 ): Promise<void> {
-  saveBlob(await client.download(uri, options), name)
+  saveBlob(await client.files.download(uri, options), name)
 }
 
 /** Calls `onNear` when the element first comes within a screen of the visible part of the log. */

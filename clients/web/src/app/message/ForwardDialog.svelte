@@ -26,7 +26,7 @@
   // svelte-ignore state_referenced_locally (a page has one chat)
   const search = new ConversationSearch(chat, () => query.trim())
   const isWritable = (row: Conversation) =>
-    chat.canWrite(row) && (message.uris.length === 0 || chat.can(row, 'attach'))
+    chat.access.canWrite(row) && (message.uris.length === 0 || chat.access.can(row, 'attach'))
   const targets = $derived(search.matches.filter(isWritable).slice(0, SHOWN_MAX))
   const chosen = $derived(targets.find(({ id }) => id === chosenId))
 
@@ -34,8 +34,8 @@
     if (!chosen) return
     const { peer } = chosen
     isBusy = true
-    const problem = await chat.attempt(() =>
-      chat.client.forward(message, peer, { signal: closed.signal }),
+    const problem = await chat.notices.attempt(() =>
+      chat.client.messages.forward(message, peer, { signal: closed.signal }),
     )
     isBusy = false
     if (!problem) chat.show(peer)

@@ -1,6 +1,6 @@
 <!--
   The text of a message, with formatting, links and mentions. User content becomes only text nodes and
-  the targets of http(s) links.
+  the targets of http(s) and mailto links. Its parent sets the direction, with `dir="auto"`.
 -->
 <script lang="ts">
   import { shorten } from '../../ui/long-text'
@@ -8,20 +8,28 @@
   import CodeBlock from './CodeBlock.svelte'
   import type { Inline } from './inline-markup'
   import { hiddenHost } from './links'
-  import { excerpt, parseMarkup, type Block } from './markup'
+  import { EVERYONE, excerpt, parseMarkup, type Block } from './markup'
   import { completeMarkup } from './unfinished'
   import { t } from '../i18n'
 
   interface Props {
     text: string
     mentions?: string[] | undefined
+    mentionAll?: boolean | undefined
     me?: string
     /** The reader has watched it being written, or is watching. */
     isStreamed?: boolean
     /** More text will follow. */
     isUnfinished?: boolean
   }
-  const { text, mentions, me, isStreamed = false, isUnfinished = false }: Props = $props()
+  const {
+    text,
+    mentions,
+    mentionAll,
+    me,
+    isStreamed = false,
+    isUnfinished = false,
+  }: Props = $props()
   /** Two characters of text can stand for a whole name. */
   const MENTION_LENGTH_MAX = 40
   const people = getPeople()
@@ -29,7 +37,7 @@
   // Deriving strings first keeps a new copy of the same message from being parsed and rendered again.
   const whole = $derived(isUnfinished ? completeMarkup(text) : text)
   const source = $derived(isExpanded ? whole : excerpt(whole, { isStreamed }))
-  const mentioned = $derived(mentions?.join(' '))
+  const mentioned = $derived((mentionAll ? [...(mentions ?? []), EVERYONE] : mentions)?.join(' '))
   const tree = $derived(parseMarkup(source, mentioned?.split(' ')))
 </script>
 
@@ -47,6 +55,8 @@
           node.text,
           node.href,
         )}{:else if node.text === node.href}{node.text}{:else}[{node.text}]({node.href}){/if}
+    {:else if node.kind === 'mention' && mentionAll && node.user === EVERYONE}
+      <bdi class="mention me">@{EVERYONE}</bdi>
     {:else if node.kind === 'mention'}
       <bdi class="mention" class:me={node.user === me} title="@{node.user}">
         @{shorten(people.nameOf(node.user), MENTION_LENGTH_MAX)}
@@ -102,7 +112,7 @@
   {/each}
 {/snippet}
 
-<div class="text" part="text" dir="auto">{@render blocks(tree)}</div>
+<div class="text" part="text">{@render blocks(tree)}</div>
 {#if source !== whole}<button
     class="show-more"
     onclick={() => {

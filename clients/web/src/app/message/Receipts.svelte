@@ -25,8 +25,8 @@
     void (async () => {
       while (isOpen) {
         if (!document.hidden)
-          problem = await chat.attempt(async () => {
-            receipts = await chat.client.receipts(shown)
+          problem = await chat.notices.attempt(async () => {
+            receipts = await chat.client.messages.receipts(shown)
           })
         await new Promise((resolve) => setTimeout(resolve, REFRESH_MS))
       }

@@ -5,11 +5,11 @@
 
 import MarkdownIt, { type StateInline, type Token } from 'markdown-it'
 import { mentionAt } from '@synod/sdk'
-import { leadingLink } from './links'
+import { addressStarts, leadingAddress, leadingLink } from './links'
 
 export type Inline =
   | { kind: 'text' | 'code'; text: string }
-  /** `href` starts with http(s), but may not be a valid URL. */
+  /** `href` starts with http(s) or mailto, but may not be a valid URL. */
   | { kind: 'link'; text: string; href: string }
   | { kind: 'mention'; user: string }
   | { kind: 'strong' | 'em' | 's'; children: Inline[] }
@@ -43,12 +43,14 @@ parser.inline.State = class extends parser.inline.State {
 // These rules ignore `silent`, which only markdown-it's own link rule sets.
 parser.inline.ruler.at('text', textRule)
 parser.inline.ruler.push('http_link', linkRule)
+parser.inline.ruler.push('address', addressRule)
 parser.inline.ruler.push('mention', mentionRule)
 
 /** Consumes the text up to where another rule may match. */
 function textRule(state: StateInline): boolean {
   NEXT_MARKUP.lastIndex = state.pos
-  const end = NEXT_MARKUP.exec(state.src)!.index
+  const nextAddress = (state.env.addressStarts as number[]).find((start) => start >= state.pos)
+  const end = Math.min(NEXT_MARKUP.exec(state.src)!.index, nextAddress ?? Infinity)
   if (end === state.pos) return false
   state.pending += state.src.slice(state.pos, end)
   state.pos = end
@@ -63,13 +65,7 @@ function linkRule(state: StateInline): boolean {
   const start = state.pos + prefix.length
   let href = leadingLink(state.src.slice(start))
   if (label && state.src[start + href.length] !== ')') return false
-  if (!label) {
-    // In `**https://example.org**`, the last characters end the emphasis.
-    const openers = new Set(state.delimiters.filter(({ open }) => open).map(({ marker }) => marker))
-    let end = href.length
-    while (openers.has(href.charCodeAt(end - 1))) end -= 1
-    href = leadingLink(href.slice(0, end))
-  }
+  if (!label) href = withoutClosers(href, state)
   const content =
     label
       ?.replace(/\p{Bidi_Control}/gu, '')
@@ -77,6 +73,24 @@ function linkRule(state: StateInline): boolean {
       .trim() || href
   Object.assign(state.push('link', 'a', 0), { content, info: href })
   state.pos = start + href.length + (label ? 1 : 0)
+  return true
+}
+
+/** In `**https://example.org**`, the last characters end the emphasis. */
+function withoutClosers(link: string, state: StateInline): string {
+  const openers = new Set(state.delimiters.filter(({ open }) => open).map(({ marker }) => marker))
+  let end = link.length
+  while (openers.has(link.charCodeAt(end - 1))) end -= 1
+  return leadingLink(link.slice(0, end))
+}
+
+/** Consumes `www.example.com` or an e-mail address. */
+function addressRule(state: StateInline): boolean {
+  if (!(state.env.addressStarts as number[]).includes(state.pos)) return false
+  const address = leadingAddress(withoutClosers(leadingLink(state.src.slice(state.pos)), state))
+  if (!address) return false
+  Object.assign(state.push('link', 'a', 0), { content: address.text, info: address.href })
+  state.pos += address.text.length
   return true
 }
 
@@ -97,7 +111,7 @@ function toLeaf({ type, content, info }: Token): Inline {
 /** Parses one line. `@id` is a mention only for the users in `mentions`. */
 export function parseInline(line: string, mentions: readonly string[]): Inline[] {
   const tokens: Token[] = []
-  parser.inline.parse(line, parser, { mentions }, tokens)
+  parser.inline.parse(line, parser, { mentions, addressStarts: addressStarts(line) }, tokens)
   const stack: Inline[][] = [[]]
   for (const token of tokens) {
     if (token.nesting > 0) stack.push([])

@@ -1,4 +1,39 @@
-// Detection of http(s) links in text.
+// Detection of links in text.
+//
+// linkify-it decides whether a word without a scheme is a web or an e-mail address. Where a link ends is
+// decided here, because chat needs rules for the punctuation of all scripts that the library lacks.
+
+import { LinkifyIt } from 'linkify-it'
+
+const linkify = new LinkifyIt()
+/** The start of a word that may be an address. A bare domain is none, since `main.rs` and `setup.py` would be too. */
+const ADDRESS_START =
+  /(?<![\p{sc=Latin}\p{N}@./:+%-]|[A-Za-z0-9]_)(?:www\.(?=[^\s.])|[A-Za-z0-9][\w.+%-]{0,63}@(?=[^\s@]))/giu
+/** Where an address ends is searched no further than this. */
+const ADDRESS_LENGTH_MAX = 2_048
+
+export interface Address {
+  /** As it was typed. */
+  text: string
+  href: string
+}
+
+/** Returns the indexes at which an address such as `www.example.com` or `ann@example.com` may start. */
+export function addressStarts(text: string): number[] {
+  return [...text.matchAll(ADDRESS_START)].map(({ index }) => index)
+}
+
+/** Returns the address without a scheme that `text` starts with, if it has a valid host. */
+export function leadingAddress(text: string): Address | undefined {
+  const word = leadingLink(text.slice(0, ADDRESS_LENGTH_MAX))
+  const isWeb = /^www\.[^@/]*(\/|$)/i.test(word)
+  const scheme = isWeb ? 'https://' : 'mailto:'
+  const found = linkify.matchAtStart(scheme + word)?.raw.slice(scheme.length)
+  if (!found || !(isWeb ? /^www\.[^./]+\.\p{L}{2}/iu : /@.+\.\p{L}{2,}$/u).test(found))
+    return undefined
+  const address = isWeb ? word : found
+  return URL.canParse(scheme + address) ? { text: address, href: scheme + address } : undefined
+}
 
 /** Characters that end a link. Punctuation outside ASCII does, since a space need not follow it. */
 const LINK_END =
@@ -36,7 +71,10 @@ export function splitLinks(text: string): { text: string; href?: string }[] {
 
 /** Returns the host that a link opens, unless its `text` already starts with that host as the browser spells it. */
 export function hiddenHost(text: string, href: string): string | undefined {
-  const { origin, host } = new URL(href)
+  const { protocol, origin, host } = new URL(href)
+  // The text of a link to an e-mail address is always that address.
+  if (protocol === 'mailto:') return undefined
+  if (href === `https://${text}`) text = href
   return text.toLowerCase().startsWith(origin) && /^$|[/?#]/.test(text.charAt(origin.length))
     ? undefined
     : host

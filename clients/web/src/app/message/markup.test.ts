@@ -42,6 +42,21 @@ test.each([
   ['1. a\n\n   ```sh\n   b\n\n\n   c\n   ```\n\n2. d', 'li1{apre{b\n\n\nc}}li2{d}'],
   ['a\n\n## The *plan*\n\nb\n\n---\n\nc', 'aheading{The em{plan}}brule{}c'],
   ['| a | b |\n|:-|-:|\n| *c* \\| d |\ne | f | g\nend', 'tr{a,b}tr{em{c} | d,}tr{e,f | g}end'],
+  ['(see www.example.dev/a_b).', '(see link{www.example.dev/a_b|https://www.example.dev/a_b}).'],
+  [
+    '**WWW.a.org** _ann_b@a.org_',
+    'strong{link{WWW.a.org|https://WWW.a.org}} em{link{ann_b@a.org|mailto:ann_b@a.org}}',
+  ],
+  [
+    '请看www.a.org。或ann@a.org，谢谢',
+    '请看link{www.a.org|https://www.a.org}。或link{ann@a.org|mailto:ann@a.org}，谢谢',
+  ],
+  [
+    'main.rs awww.so cute www.a root@host a@1.2 `a@b.org`',
+    'main.rs awww.so cute www.a root@host a@1.2 code{a@b.org}',
+  ],
+  ['https://www.a.org/b@c.org', 'link{https://www.a.org/b@c.org}'],
+  ['www.bank.com@evil.org', 'link{www.bank.com@evil.org|mailto:www.bank.com@evil.org}'],
   ['**https://a.org/_b_/c**.', 'strong{link{https://a.org/_b_/c}}.'],
   ['https://a.org/*b*_', 'link{https://a.org/*b*_}'],
   ['[the \u202e  docs](https://a.org/b_(c))!', 'link{the docs|https://a.org/b_(c)}!'],

@@ -21,6 +21,9 @@ export type Block =
 
 type Alignment = 'start' | 'center' | 'end'
 
+/** `@all` mentions every member. */
+export const EVERYONE = 'all'
+
 const DEPTH_MAX = 3
 const COLUMNS_MAX = 20
 /** Of an answer that is streamed, this many code units outside ASCII are shown, and any amount of ASCII, which is quick to lay out. */
@@ -130,7 +133,7 @@ class Parser {
 
   #line(text: string): Inline[] {
     const markers = text.match(/[*_~`@[]/g)?.length ?? 0
-    const links = text.match(/https?:\/\//gi)?.length ?? 0
+    const links = text.match(/https?:\/\/|(?<!\/)www\.|\w@\w/gi)?.length ?? 0
     if (markers + links === 0 || !this.#spend('links', links)) return [{ kind: 'text', text }]
     if (this.#spend('markers', markers)) {
       const nodes = parseInline(text, this.mentions)
@@ -349,10 +352,23 @@ export function mentionedIn(text: string, members: readonly string[]): string[] 
   return [...new Set(parseMarkup(text, members).flatMap(mentionsOf))]
 }
 
+/** Returns the normalised targets of the valid web links in the first part of a text, in order. */
+export function linksIn(text: string): string[] {
+  return parseMarkup(excerpt(text))
+    .flatMap(leavesOf)
+    .flatMap((node) =>
+      node.kind === 'link' && /^http/i.test(node.href) && URL.canParse(node.href)
+        ? new URL(node.href).href
+        : [],
+    )
+}
+
 function mentionsOf(node: Block | Inline): string[] {
-  if (node.kind === 'mention') return [node.user]
-  if (node.kind === 'table') return node.rows.flat(2).flatMap(mentionsOf)
-  if (node.kind === 'list')
-    return node.items.flatMap(({ children }) => children.flatMap(mentionsOf))
-  return 'children' in node ? node.children.flatMap(mentionsOf) : []
+  return leavesOf(node).flatMap((leaf) => (leaf.kind === 'mention' ? leaf.user : []))
+}
+
+function leavesOf(node: Block | Inline): (Block | Inline)[] {
+  if (node.kind === 'table') return node.rows.flat(2).flatMap(leavesOf)
+  if (node.kind === 'list') return node.items.flatMap(({ children }) => children.flatMap(leavesOf))
+  return 'children' in node ? node.children.flatMap(leavesOf) : [node]
 }

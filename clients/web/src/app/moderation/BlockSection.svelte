@@ -6,15 +6,15 @@
 
   const { chat, user }: { chat: Chat; user: string } = $props()
   const name = $derived(chat.labelOf(user))
-  const isBlocked = $derived(chat.blocked.includes(user))
+  const isBlocked = $derived(chat.access.blocked.includes(user))
   let asking = $state(false)
   let problem = $state('')
 
   async function toggle() {
     asking = !isBlocked
-    problem = asking ? '' : await chat.attempt(() => chat.client.unblock(user))
+    problem = asking ? '' : await chat.notices.attempt(() => chat.client.blocks.remove(user))
   }
-  $effect(() => chat.refreshBlocked())
+  $effect(() => chat.access.refreshBlocked())
 </script>
 
 <div class="sheet-actions">
@@ -27,7 +27,7 @@
   <Confirm
     title={t('block.ask', { name })}
     action={t('block.action')}
-    confirm={() => chat.attempt(() => chat.client.block(user))}
+    confirm={() => chat.notices.attempt(() => chat.client.blocks.add(user))}
     close={() => {
       asking = false
     }}

@@ -10,14 +10,14 @@
   let problem = $state('')
 
   async function unblock(user: string) {
-    problem = await chat.attempt(() => chat.client.unblock(user))
+    problem = await chat.notices.attempt(() => chat.client.blocks.remove(user))
   }
-  $effect(() => chat.refreshBlocked())
+  $effect(() => chat.access.refreshBlocked())
 </script>
 
 <p class="small soft">{t('block.about')}</p>
 <ul>
-  {#each chat.blocked.slice(0, limit) as user (user)}
+  {#each chat.access.blocked.slice(0, limit) as user (user)}
     <li>
       <UserRow {chat} {user}>
         <button
@@ -31,7 +31,7 @@
   {:else}<li class="soft">{t('block.none')}</li>{/each}
 </ul>
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-{#if chat.blocked.length > limit}<button
+{#if chat.access.blocked.length > limit}<button
     onclick={() => {
       limit += PAGE_SIZE
     }}

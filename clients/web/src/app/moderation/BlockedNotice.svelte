@@ -4,7 +4,8 @@
   import { t } from '../i18n'
 
   const { chat, user }: { chat: Chat; user: string } = $props()
-  const unblock = () => chat.client.unblock(user).catch((error: unknown) => chat.showError(error))
+  const unblock = () =>
+    chat.client.blocks.remove(user).catch((error: unknown) => chat.notices.showError(error))
 </script>
 
 <div class="composer-notice">

@@ -15,7 +15,7 @@
   action={t('reactions.remove')}
   disabled={!chosen}
   {close}
-  confirm={() => chat.attempt(() => chat.client.removeReaction(message, chosen))}
+  confirm={() => chat.notices.attempt(() => chat.client.messages.removeReaction(message, chosen))}
 >
   <QuotedMessage {chat} {message} />
   <div role="radiogroup" aria-label={t('reactions.label')}>

@@ -21,14 +21,14 @@
   let showsReceipt = $state(false)
 
   function send(): Promise<string> {
-    return chat.attempt(async () => {
+    return chat.notices.attempt(async () => {
       const options = canShareText && sharesText ? { text: message.text } : {}
-      await chat.client.report(
+      await chat.client.messages.report(
         message,
         [reason, details.trim()].filter(Boolean).join(': '),
         options,
       )
-      if (blocks) await chat.client.block(message.sender)
+      if (blocks) await chat.client.blocks.add(message.sender)
       isSent = true
     })
   }
@@ -68,7 +68,7 @@
           <input type="checkbox" bind:checked={sharesText} />
           {t('report.shareText')}
         </label>{/if}
-      {#if !chat.blocked.includes(message.sender) || blocks}
+      {#if !chat.access.blocked.includes(message.sender) || blocks}
         <label class="choice">
           <input type="checkbox" bind:checked={blocks} />
           {t('report.block')}

@@ -5,6 +5,7 @@ import { Notifier, SynodError, type Conversation, type Message } from '@synod/sd
 import type { Chat } from '../chat.svelte'
 import { messageSummary } from '../format'
 import { t } from '../i18n'
+import { markup } from '../lazy-modules'
 
 /** The service worker opens a new tab with this fragment. */
 const LINK = /^#conversation=([0-9a-f]{32})$/
@@ -51,8 +52,8 @@ export class Notifications {
   #openClicked(): void {
     const id = this.#clicked
     if (!id || !this.chat.me) return
-    void this.chat.online // Offline, a conversation that is not stored opens after the reconnect.
-    this.chat.client.conversation(id).then(
+    void this.chat.connection.online // Offline, a conversation that is not stored opens after the reconnect.
+    this.chat.client.inbox.get(id).then(
       (row) => {
         if (this.#clicked !== id) return
         this.#clicked = undefined
@@ -72,14 +73,17 @@ export class Notifications {
         if (this.permission === 'granted') console.error('synod: cannot show a notification', error)
       },
     })
-    const open = $derived(this.chat.open?.id)
+    const open = $derived(this.chat.current.conversation?.id)
     $effect(() => notifier.setOpen(open))
     return () => notifier.close()
   }
 
   async #describe(message: Message, conversation: Conversation) {
     // No row may show this conversation, and then nothing has loaded its names.
-    await this.chat.people.load([message.sender, ...(message.mentions ?? [])])
+    await Promise.all([
+      this.chat.people.load([message.sender, ...(message.mentions ?? [])]),
+      markup.load(),
+    ])
     const text = messageSummary(message, this.chat).slice(0, BODY_LENGTH_MAX)
     const isNamed = conversation.kind === 'group' && !message.system
     const body = !this.chat.preferences.values.notifyWithText
@@ -87,7 +91,7 @@ export class Notifications {
       : isNamed
         ? t('log.announcement', { sender: this.chat.nameOf(message.sender), text })
         : text
-    return { title: this.chat.titleOf(conversation), body, icon: '/icon.svg' }
+    return { title: this.chat.titles.of(conversation), body, icon: '/icon.svg' }
   }
 
   /** Subscribes on each load and reconnect, because browsers replace subscriptions and an attempt can fail. */
@@ -97,14 +101,14 @@ export class Notifications {
     if (!worker) return
     const isWanted = $derived(this.enabled && this.chat.me !== '')
     $effect(() => {
-      if (isWanted && !this.chat.online) return undefined
+      if (isWanted && !this.chat.connection.online) return undefined
       let isCurrent = true
       const finish = (push: typeof this.push) => {
         if (isCurrent) this.push = push
       }
       if (isWanted) {
         finish('starting')
-        client.enablePush(worker).then(
+        client.push.enable(worker).then(
           () => finish('on'),
           () => finish('failed'),
         )
@@ -114,7 +118,7 @@ export class Notifications {
         worker.pushManager
           ?.getSubscription()
           .then(async (subscription) => {
-            if (isCurrent && subscription) await client.disablePush(worker)
+            if (isCurrent && subscription) await client.push.disable(worker)
           })
           .catch((error: unknown) => {
             if (!(error instanceof SynodError || error instanceof DOMException))

@@ -45,7 +45,7 @@
 </div>
 {#if picture}<AvatarCropper
     {picture}
-    store={(image) => chat.attempt(() => save(image))}
+    store={(image) => chat.notices.attempt(() => save(image))}
     close={closePicture}
   />{/if}
 {#if isRemoving}
@@ -55,7 +55,7 @@
     close={() => {
       isRemoving = false
     }}
-    confirm={() => chat.attempt(() => save(null))}
+    confirm={() => chat.notices.attempt(() => save(null))}
   >
     <p>{t('profile.removeConsequence')}</p>
   </Confirm>

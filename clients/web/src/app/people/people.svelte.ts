@@ -96,7 +96,7 @@ export class People {
 
   /** Like `loadAvatar`, for the picture of a group. */
   loadGroupAvatar(conversation: Conversation): void {
-    const download = () => this.#client.groupAvatar(conversation)
+    const download = () => this.#client.groups.avatar(conversation)
     this.#load(groupKey(conversation), conversation.avatar, download)
   }
 

@@ -12,9 +12,9 @@
 
   function remove(): Promise<string> {
     const model = chat // This component is gone by the time that the call returns.
-    return model.attempt(
+    return model.notices.attempt(
       async () => {
-        await model.client.deleteAccount({ password, messages })
+        await model.client.account.delete({ password, messages })
         model.accountDeleted = true
         model.show(undefined, { replace: true })
       },

@@ -29,7 +29,7 @@
   )
 
   $effect(() => {
-    const refresh = () => void chat.attempt(chat.client.identity.refresh)
+    const refresh = () => void chat.notices.attempt(chat.client.identity.refresh)
     const timer = setInterval(refresh, REFRESH_INTERVAL_MS)
     refresh()
     return () => clearInterval(timer)
@@ -40,18 +40,18 @@
   })
 
   async function load() {
-    problem = await chat.attempt(async () => {
-      devices = await chat.client.listDevices()
+    problem = await chat.notices.attempt(async () => {
+      devices = await chat.client.account.devices()
     })
   }
   async function end(device: Device) {
-    problem = await chat.attempt(() => chat.client.signOutDevice(device.deviceId))
+    problem = await chat.notices.attempt(() => chat.client.account.signOutDevice(device.deviceId))
     if (!problem) await load()
   }
   async function approve(event: SubmitEvent) {
     event.preventDefault()
     busy = true
-    problem = await chat.attempt(() => chat.client.identity.approve(code), {
+    problem = await chat.notices.attempt(() => chat.client.identity.approve(code), {
       invalid_request: t('approval.malformedCode'),
     })
     if (!problem) code = ''

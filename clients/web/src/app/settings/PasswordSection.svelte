@@ -19,7 +19,7 @@
     problem =
       wanted !== repeated
         ? t('password.mismatch')
-        : await chat.attempt(() => chat.client.changePassword(current, wanted), {
+        : await chat.notices.attempt(() => chat.client.account.changePassword(current, wanted), {
             wrong_credentials: t('password.wrong'),
           })
     isChanged = !problem

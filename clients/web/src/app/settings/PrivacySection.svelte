@@ -13,14 +13,16 @@
   let saving = Promise.resolve()
 
   async function load() {
-    problem = await chat.attempt(async () => {
-      settings = await chat.client.getSettings()
+    problem = await chat.notices.attempt(async () => {
+      settings = await chat.client.account.settings()
     })
   }
   function save(name: keyof Settings, value: boolean) {
     settings![name] = value
     saving = saving.then(async () => {
-      problem = await chat.attempt(() => chat.client.updateSettings({ [name]: value }))
+      problem = await chat.notices.attempt(() =>
+        chat.client.account.updateSettings({ [name]: value }),
+      )
       settings![name] = problem ? !value : value
     })
   }

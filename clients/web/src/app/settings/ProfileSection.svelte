@@ -9,7 +9,7 @@
 
   const { chat }: { chat: Chat } = $props()
   const profile = $derived(chat.people.profile(chat.me))
-  const isEditable = $derived(chat.policies.setProfile === 'anyone')
+  const isEditable = $derived(chat.access.policies.setProfile === 'anyone')
   const storedName = $derived(profile?.displayName ?? '')
   /** What the user typed; undefined while the field shows the stored name. */
   let typedName = $state<string>()
@@ -21,7 +21,7 @@
     event.preventDefault()
     const name = typedName
     if (name === undefined) return
-    problem = await chat.attempt(() => chat.client.profiles.setDisplayName(name))
+    problem = await chat.notices.attempt(() => chat.client.profiles.setDisplayName(name))
     isSaved = !problem
     if (isSaved && typedName === name) typedName = undefined
   }

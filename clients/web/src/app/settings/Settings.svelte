@@ -12,13 +12,15 @@
   import ProfileSection from './ProfileSection.svelte'
   import SheetPage from '../../ui/SheetPage.svelte'
   import SignOutSection from './SignOutSection.svelte'
+  import { isTouchScreen } from '../../ui/gestures'
+  import ShortcutList from '../keyboard/ShortcutList.svelte'
   import { formatNumber } from '../format'
   import { t } from '../i18n'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
   const usesEncryption = $derived(
-    (chat.shows('encrypt') && chat.policies.startEncryption === 'anyone') ||
-      chat.recent.conversations.some(({ encrypted }) => encrypted) ||
+    (chat.access.shows('encrypt') && chat.access.policies.startEncryption === 'anyone') ||
+      chat.inbox.recent.conversations.some(({ encrypted }) => encrypted) ||
       ['locked', 'active'].includes(chat.backup.status.state),
   )
 </script>
@@ -52,10 +54,13 @@
   <SheetPage
     title={t('block.title')}
     icon="blocked"
-    value={chat.blocked.length > 0 ? formatNumber(chat.blocked.length) : ''}
+    value={chat.access.blocked.length > 0 ? formatNumber(chat.access.blocked.length) : ''}
   >
     <BlockedList {chat} />
   </SheetPage>
+  {#if !isTouchScreen()}
+    <SheetPage title={t('shortcuts.title')} icon="keyboard"><ShortcutList {chat} /></SheetPage>
+  {/if}
   {#if chat.host.kind === 'page'}
     <SheetPage title={t('account.title')} icon="account">
       <PasswordSection {chat} /><DeleteAccountSection {chat} />
@@ -63,4 +68,14 @@
 
     <SignOutSection {chat} />
   {/if}
+  <!-- An application may have replaced the texts of its elements. -->
+  {#if chat.host.kind === 'page' && t.locale.lang !== 'en'}<p class="small soft">
+      {t('settings.uncheckedTranslation')}
+    </p>{/if}
 </PagedSheet>
+
+<style>
+  p {
+    margin-top: 0.8rem;
+  }
+</style>

@@ -36,10 +36,10 @@
   title={t('signOut.question')}
   action={risk ? t('signOut.anyway') : t('signOut.confirm')}
   disabled={wouldLose === undefined}
-  confirm={() => chat.attempt(() => chat.client.signOut())}
+  confirm={() => chat.notices.attempt(() => chat.client.signOut())}
   {close}
 >
-  <p>{t('signOut.consequences', { waiting: chat.waiting.length })}</p>
+  <p>{t('signOut.consequences', { waiting: chat.inbox.waiting.length })}</p>
   {#if wouldLose === undefined}
     <p class="soft" role="status">{t('signOut.checking')}</p>
   {:else if risk}

@@ -8,13 +8,13 @@
   const { chat }: { chat: Chat } = $props()
   let isAsking = $state(false)
   const transport = $derived(
-    chat.connection.transport === 'webtransport' ? 'WebTransport' : 'WebSocket',
+    chat.connection.state.transport === 'webtransport' ? 'WebTransport' : 'WebSocket',
   )
 </script>
 
 <Section title={t('signOut.title')}>
   <p class="small soft">
-    {chat.online ? t('signOut.connected', { transport }) : t('signOut.notConnected')}
+    {chat.connection.online ? t('signOut.connected', { transport }) : t('signOut.notConnected')}
   </p>
   <button
     class="bad"

@@ -17,7 +17,9 @@
   const { chat, source, scroller, empty }: Props = $props()
   const read = $derived(observe(source))
   const { conversations, hasMore, loading } = $derived(read())
-  const progress = $derived(chat.showOffline ? t('sidebar.moreOffline') : t('log.loading'))
+  const progress = $derived(
+    chat.connection.showOffline ? t('sidebar.moreOffline') : t('log.loading'),
+  )
 
   /** `loadMore` does nothing while the list is loading. */
   async function loadMore() {

@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { ComponentProps } from 'svelte'
   import type { Conversation } from '@synod/sdk'
+  import { onContextMenu, type Anchor } from '../../ui/gestures'
   import Icon from '../../ui/Icon.svelte'
   import VirtualList from '../../ui/VirtualList.svelte'
   import type { Chat } from '../chat.svelte'
@@ -12,7 +13,9 @@
   import { mentionCandidates } from '../composer/mention-names'
   import { formatShortDate, isFromUnapprovedDevice, messageSummary } from '../format'
   import { t } from '../i18n'
-  import { plainText } from '../message/markup'
+  import Lazy from '../common/Lazy.svelte'
+  import { dialogs } from '../lazy-modules'
+  import { previewText } from '../message/preview-text'
   import { pinnedFirst } from './inbox'
   import UnreadBadge from './UnreadBadge.svelte'
 
@@ -24,6 +27,15 @@
     onNearEnd?: () => void
   }
   const { chat, conversations, ...list }: Props = $props()
+  let menu = $state.raw<{ conversation: Conversation; anchor: Anchor }>()
+  const closeMenu = () => (menu = undefined)
+
+  function openMenu(conversation: Conversation, anchor: Anchor): boolean {
+    // The cluster has no entry for a conversation that has only a draft.
+    if (conversation.peer.kind === 'direct' && conversation.last === 0) return false
+    menu = { conversation, anchor }
+    return true
+  }
 
   function preview({
     id,
@@ -31,9 +43,9 @@
     peer,
     encrypted,
   }: Conversation): ComponentProps<typeof MessagePreview> {
-    const next = chat.waiting.findLast((message) => message.conversation === id)
+    const next = chat.inbox.waiting.findLast((message) => message.conversation === id)
     if (next)
-      return { who: t('sidebar.you'), what: plainText(next, chat) || next.files[0]?.name || '' }
+      return { who: t('sidebar.you'), what: previewText(next, chat) || next.files[0]?.name || '' }
     if (!lastMessage)
       return { what: t(encrypted ? 'sidebar.noEncryptedMessages' : 'sidebar.noMessages') }
     const who = lastMessage.system
@@ -51,16 +63,25 @@
   }
 
   /** Looking up a name tells the cluster a word of the draft, so an encrypted one stays as it is. */
-  function draftPreview({ draft, peer, encrypted, encryptionRequested }: Conversation): string {
+  function draftPreview({
+    draft,
+    draftFiles = 0,
+    peer,
+    encrypted,
+    encryptionRequested,
+  }: Conversation): string {
+    if (!draft) return t('sidebar.draftFiles', { count: draftFiles })
     if (chat.people.showsIds || peer.kind === 'direct' || encrypted || encryptionRequested)
       return draft
-    return plainText({ text: draft, mentions: mentionCandidates(draft) }, chat)
+    return previewText({ text: draft, mentions: mentionCandidates(draft) }, chat)
   }
 
   /** Returns the time of the message in the preview. An imported one is older than its conversation. */
   function previewTime({ id, lastMessage, at }: Conversation): number {
     return (
-      chat.waiting.findLast((message) => message.conversation === id)?.at ?? lastMessage?.at ?? at
+      chat.inbox.waiting.findLast((message) => message.conversation === id)?.at ??
+      lastMessage?.at ??
+      at
     )
   }
 </script>
@@ -78,18 +99,19 @@
       <svelte:element
         this={href ? 'a' : 'button'}
         class="conversation"
-        part={chat.open?.id === row.id ? 'row current-row' : 'row'}
+        part={chat.current.conversation?.id === row.id ? 'row current-row' : 'row'}
         {...href ? { href } : { onclick: () => chat.show(row.peer) }}
-        aria-current={chat.open?.id === row.id ? 'page' : undefined}
+        {@attach onContextMenu((anchor) => openMenu(row, anchor))}
+        aria-current={chat.current.conversation?.id === row.id ? 'page' : undefined}
       >
         <ConversationAvatar
           {chat}
           conversation={row}
           online={row.peer.kind === 'direct' &&
-            chat.online &&
+            chat.connection.online &&
             chat.presence.of(row.peer.name)?.online}
         />
-        <span class="cut title" class:unread={row.unread > 0}>
+        <span class="cut title" class:unread={row.unread > 0 || row.markedUnread}>
           <ConversationName {chat} conversation={row} withMembers />
         </span>
         <span class="when small soft">
@@ -98,13 +120,19 @@
             </span>{/if}
           {#if row.muted}<Icon name="muted" size={14} /><span class="sr-only">
               {t('notifications.muted')}
+            </span>{:else if row.mentionsOnly}<Icon name="mention" size={14} /><span
+              class="sr-only"
+            >
+              {t('level.mentions')}
             </span>{/if}
           <time datetime={new Date(at).toISOString()}>{formatShortDate(at)}</time>
         </span>
         <span class="small soft preview">
-          {#if chat.typing.get(row.id)}<em>
+          {#if chat.inbox.typing.get(row.id)}<em>
               {t('sidebar.typing')}
-            </em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft">
+            </em>{:else if (row.draft || row.draftFiles) && chat.current.conversation?.id !== row.id}<span
+              class="draft"
+            >
               <MessagePreview who={t('sidebar.draft')} what={draftPreview(row)} />
             </span>{:else}<MessagePreview {...preview(row)} />{/if}
         </span>
@@ -116,13 +144,23 @@
             </span>{/if}
           <UnreadBadge
             unread={{ count: row.unread, capped: row.unreadCapped ?? false }}
-            muted={row.muted}
+            muted={row.muted || row.mentionsOnly}
+            isMarked={row.markedUnread}
           />
         </span>
       </svelte:element>
     </Boundary>
   {/snippet}
 </VirtualList>
+{#each menu ? [menu] : [] as request (request)}
+  <Lazy source={dialogs} close={closeMenu}>
+    {#snippet children({ ConversationMenu })}<ConversationMenu
+        {chat}
+        {...request}
+        close={closeMenu}
+      />{/snippet}
+  </Lazy>
+{/each}
 
 <style>
   .conversation {
@@ -137,6 +175,8 @@
     border-radius: var(--round);
     color: inherit;
     text-decoration: none;
+    user-select: none;
+    -webkit-touch-callout: none;
   }
   .conversation:hover {
     background: var(--paper);

@@ -14,8 +14,9 @@
   function create(): Promise<string> {
     const members = [...selected]
     const posting = membersPost ? 'members' : 'admins'
-    return chat.attempt(
-      async () => chat.show(await chat.client.createChannel(name.trim(), members, { posting })),
+    return chat.notices.attempt(
+      async () =>
+        chat.show(await chat.client.groups.createChannel(name.trim(), members, { posting })),
       { blocked: t('members.blockedYou') },
     )
   }

@@ -14,18 +14,18 @@
   let sheet = $state<Sheet>()
   /** This dialog closes before that of a channel opens, so that the focus later returns to the same button. */
   let channel = $state<'wanted' | 'open'>()
-  const mayCreateGroup = $derived(chat.policies.createGroup !== 'backend')
+  const mayCreateGroup = $derived(chat.access.policies.createGroup !== 'backend')
   const isGroup = $derived(
     mayCreateGroup &&
-      (people.length > 1 || title.trim() !== '' || chat.policies.startDirect === 'backend'),
+      (people.length > 1 || title.trim() !== '' || chat.access.policies.startDirect === 'backend'),
   )
 
   async function submit(event: SubmitEvent) {
     event.preventDefault()
-    problem = await chat.attempt(async () => {
+    problem = await chat.notices.attempt(async () => {
       if (isGroup) {
         chat.show(
-          await chat.client.createGroup(
+          await chat.client.groups.create(
             title.trim() ||
               people
                 .map((user) => chat.nameOf(user))

@@ -20,7 +20,7 @@
   const { chat, message, groupTitleOf }: Props = $props()
 </script>
 
-<button onclick={() => chat.seek(message)} title={formatDateTime(message.at)}>
+<button onclick={() => chat.current.seek(message)} title={formatDateTime(message.at)}>
   <span class="cut">
     <bdi>
       {#if message.peer.kind === 'direct'}{chat.nameOf(message.peer.name)}

@@ -33,9 +33,9 @@
     const { signal } = search
     let page: SearchResult | undefined
     isLoading = true
-    const failure = await chat.attempt(async () => {
-      const options = { signal, deviceOnly: chat.showOffline }
-      const result = await chat.client.search(
+    const failure = await chat.notices.attempt(async () => {
+      const options = { signal, deviceOnly: chat.connection.showOffline }
+      const result = await chat.client.messages.search(
         query,
         previous?.next ? { ...options, after: previous.next } : options,
       )
@@ -60,7 +60,7 @@
     const { tag } = chat.host
     if (!tag) return messages
     const ids = [...new Set(messages.map(({ conversation }) => conversation))]
-    const rows = await Promise.all(ids.map((id) => chat.client.conversation(id)))
+    const rows = await Promise.all(ids.map((id) => chat.client.inbox.get(id)))
     return messages.filter(({ conversation }) =>
       rows[ids.indexOf(conversation)]?.tags?.includes(tag),
     )
@@ -90,8 +90,8 @@
   function groupTitleOf({ conversation, peer }: Message): Promise<string> {
     const title =
       groupTitles.get(conversation) ??
-      chat.client.conversation(conversation).then(
-        (row) => (row ? chat.titleOf(row) : peer.name),
+      chat.client.inbox.get(conversation).then(
+        (row) => (row ? chat.titles.of(row) : peer.name),
         () => peer.name,
       )
     groupTitles.set(conversation, title)

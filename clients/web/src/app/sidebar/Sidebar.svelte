@@ -3,9 +3,7 @@
   import Avatar from '../common/Avatar.svelte'
   import Slot from '../common/Slot.svelte'
   import BackupPrompt from '../encryption/BackupPrompt.svelte'
-  import NewConversation from './NewConversation.svelte'
   import type { Chat } from '../chat.svelte'
-  import Settings from '../settings/Settings.svelte'
   import Icon from '../../ui/Icon.svelte'
   import ConversationList from './ConversationList.svelte'
   import { unreadTotal } from './inbox'
@@ -20,30 +18,34 @@
   }
 
   const { chat }: { chat: Chat } = $props()
-  let sheet = $state<'new' | 'settings' | undefined>()
   let typed = $state('')
   let view = $state<keyof typeof FILTERS>('inbox')
   let scroller = $state<HTMLElement>()
   let afterList: HTMLElement
   let isMarking = $state(false)
   let problem = $state('')
-  const query = $derived(chat.shows('search') ? typed.trim() : '')
+  const query = $derived(chat.access.shows('search') ? typed.trim() : '')
   const tag = $derived(chat.host.tag)
-  const source = $derived(chat.client.conversationList({ ...FILTERS[view], tag }))
+  const source = $derived(chat.client.inbox.list({ ...FILTERS[view], tag }))
   const mayStart = $derived(
-    chat.shows('new-conversation') &&
-      (chat.policies.startDirect !== 'backend' || chat.policies.createGroup !== 'backend'),
+    chat.access.shows('new-conversation') &&
+      (chat.access.policies.startDirect !== 'backend' ||
+        chat.access.policies.createGroup !== 'backend'),
   )
   /** The archive's size is known only if the recent conversations are all that there are. */
-  const isComplete = $derived(!chat.recent.hasMore)
+  const isComplete = $derived(!chat.inbox.recent.hasMore)
   const archived = $derived(
-    chat.recent.conversations.filter((row) => row.archived && (!tag || row.tags?.includes(tag))),
+    chat.inbox.recent.conversations.filter(
+      (row) => row.archived && (!tag || row.tags?.includes(tag)),
+    ),
   )
   const offersArchive = $derived(!isComplete || archived.length > 0)
-  const waiting = $derived(chat.waiting.filter((message) => message.status !== 'failed').length)
+  const waiting = $derived(
+    chat.inbox.waiting.filter((message) => message.status !== 'failed').length,
+  )
 
   $effect(() => {
-    if (view === 'archive' && !offersArchive && !chat.recent.loading) view = 'inbox'
+    if (view === 'archive' && !offersArchive && !chat.inbox.recent.loading) view = 'inbox'
   })
   $effect(() => {
     void [view, query, tag]
@@ -54,10 +56,16 @@
   function toggle(wanted: typeof view) {
     view = view === wanted ? 'inbox' : wanted
   }
+  function enterList(event: KeyboardEvent) {
+    if (event.key !== 'ArrowDown' || event.isComposing) return
+    event.preventDefault()
+    scroller?.querySelector<HTMLElement>('li :is(a, button)')?.focus()
+  }
+
   async function markAllRead() {
     if (isMarking) return
     isMarking = true
-    problem = await chat.attempt(() => chat.client.markAllRead())
+    problem = await chat.notices.attempt(() => chat.client.inbox.markAllRead())
     isMarking = false
   }
 </script>
@@ -70,12 +78,10 @@
         <h1 class="cut"><bdi>{chat.nameOf(chat.me)}</bdi></h1>
       </Slot>
     </div>
-    {#if chat.shows('settings')}
+    {#if chat.access.shows('settings')}
       <button
         class="icon"
-        onclick={() => {
-          sheet = 'settings'
-        }}
+        onclick={() => (chat.dialog = 'settings')}
         aria-label={t('settings.title')}
       >
         <Icon name="gear" />
@@ -84,31 +90,30 @@
     {#if mayStart}
       <button
         class="icon"
-        onclick={() => {
-          sheet = 'new'
-        }}
+        onclick={() => (chat.dialog = 'new')}
         aria-label={t('sidebar.newConversation')}
       >
         <Icon name="plus" />
       </button>
     {/if}
   </header>
-  {#if (chat.showOffline || chat.isUnavailable) && !chat.suspended}
+  {#if (chat.connection.showOffline || chat.connection.isUnavailable) && !chat.connection.suspended}
     <p class="away" role="status">
-      {t(chat.isUnavailable ? 'sidebar.unavailable' : 'sidebar.offline', { waiting })}
+      {t(chat.connection.isUnavailable ? 'sidebar.unavailable' : 'sidebar.offline', { waiting })}
       <button onclick={() => chat.client.reconnect()}>{t('sidebar.reconnect')}</button>
     </p>
   {/if}
-  {#if chat.shows('search')}
+  {#if chat.access.shows('search')}
     <input
       type="search"
       part="search"
       bind:value={typed}
+      onkeydown={enterList}
       placeholder={t('search.placeholder')}
       aria-label={t('search.label')}
     />
   {/if}
-  {#if !query && chat.shows('filters')}
+  {#if !query && chat.access.shows('filters')}
     <div class="filters small">
       <button class="filter" aria-pressed={view === 'unread'} onclick={() => toggle('unread')}>
         {t('sidebar.onlyUnread')}
@@ -151,12 +156,7 @@
                   <Slot name="empty-list">
                     {t('sidebar.empty')}
                     {#if mayStart && !tag}
-                      <button
-                        class="main"
-                        onclick={() => {
-                          sheet = 'new'
-                        }}
-                      >
+                      <button class="main" onclick={() => (chat.dialog = 'new')}>
                         {t('sidebar.startOne')}
                       </button>{/if}
                   </Slot>
@@ -168,21 +168,12 @@
       {/if}
     </div>
   </div>
+  {#if chat.notices.text && !chat.current.conversation}<p class="problem small" role="alert">
+      {chat.notices.text}
+    </p>{/if}
   <div tabindex="-1" bind:this={afterList}></div>
   <BackupPrompt {chat} />
 </nav>
-{#if sheet === 'new'}<NewConversation
-    {chat}
-    close={() => {
-      sheet = undefined
-    }}
-  />{/if}
-{#if sheet === 'settings'}<Settings
-    {chat}
-    close={() => {
-      sheet = undefined
-    }}
-  />{/if}
 
 <style>
   .sidebar {

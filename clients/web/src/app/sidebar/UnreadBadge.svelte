@@ -1,10 +1,14 @@
-<!-- A number of unread messages. -->
+<!-- A number of unread messages, or without any the dot of a conversation that is marked as unread. -->
 <script lang="ts">
   import { formatUnread } from '../format'
   import { t } from '../i18n'
   import type { UnreadCount } from './inbox'
 
-  const { unread, muted = false }: { unread: UnreadCount; muted?: boolean | undefined } = $props()
+  const {
+    unread,
+    muted = false,
+    isMarked = false,
+  }: { unread: UnreadCount; muted?: boolean | undefined; isMarked?: boolean | undefined } = $props()
 </script>
 
 {#if unread.count > 0}
@@ -13,6 +17,8 @@
       {t('sidebar.unread', { ...unread })}
     </span>
   </span>
+{:else if isMarked}
+  <span class="count dot"><span class="sr-only">{t('sidebar.markedUnread')}</span></span>
 {/if}
 
 <style>
@@ -27,6 +33,11 @@
     font-size: 0.78rem;
     font-weight: 700;
     text-align: center;
+  }
+  .dot {
+    min-width: 0.8rem;
+    height: 0.8rem;
+    margin-inline: 0.3rem;
   }
   .muted {
     background: var(--soft);

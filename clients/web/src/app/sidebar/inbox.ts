@@ -8,14 +8,17 @@ export interface UnreadCount {
   capped: boolean
 }
 
-/** Leaves out muted conversations, as `GET /v1/unread` does. */
+/** Follows each conversation's notification level, as `GET /v1/unread` does. */
 export function unreadTotal(
-  conversations: Pick<Conversation, 'unread' | 'unreadCapped' | 'muted'>[],
+  conversations: Pick<
+    Conversation,
+    'unread' | 'unreadCapped' | 'muted' | 'mentions' | 'mentionsOnly'
+  >[],
 ): UnreadCount {
   const counted = conversations.filter(({ muted }) => !muted)
   return {
-    count: counted.reduce((sum, { unread }) => sum + unread, 0),
-    capped: counted.some(({ unreadCapped }) => unreadCapped),
+    count: counted.reduce((sum, row) => sum + (row.mentionsOnly ? row.mentions : row.unread), 0),
+    capped: counted.some(({ unreadCapped, mentionsOnly }) => unreadCapped && !mentionsOnly),
   }
 }
 

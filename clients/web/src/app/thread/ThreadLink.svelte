@@ -8,21 +8,19 @@
 
   const { chat, message }: { chat: Chat; message: Message | PendingMessage } = $props()
   const seq = $derived('seq' in message ? message.seq : 0)
-  const count = $derived(chat.view?.replyCounts[seq] ?? 0)
-  const thread = $derived('seq' in message && message.deleted ? undefined : message.thread)
-  /** The bubble already quotes a root that the message replies to. */
-  const root = $derived(
-    thread && thread !== message.replyTo
-      ? chat.view?.messages.find((other) => other.seq === thread)
-      : undefined,
+  const count = $derived(chat.current.view?.replyCounts[seq] ?? 0)
+  /** A reply that quotes a message says by that what it belongs to. */
+  const thread = $derived(
+    ('seq' in message && message.deleted) || message.replyTo ? undefined : message.thread,
   )
+  const root = $derived(chat.current.view?.messages.find((other) => other.seq === thread))
 </script>
 
 {#if thread}
   <button
     class="small"
     onclick={() => {
-      chat.threadRoot = thread
+      chat.current.threadRoot = thread
     }}
   >
     <Icon name="thread" size={16} />
@@ -36,7 +34,7 @@
   <button
     class="small"
     onclick={() => {
-      chat.threadRoot = seq
+      chat.current.threadRoot = seq
     }}
   >
     <Icon name="thread" size={16} /><span>{t('thread.replies', { count })}</span>

@@ -33,7 +33,7 @@
   let content: HTMLElement
   let atBottom = true
   const items = $derived(
-    chat.itemsOf({
+    chat.current.itemsOf({
       ...view,
       messages: view.root ? [view.root, ...view.replies] : view.replies,
       changes: [],
@@ -59,7 +59,7 @@
   async function close() {
     const tree = rootOf(panel)
     const id = `message-${root}`
-    chat.threadRoot = 0
+    chat.current.threadRoot = 0
     await tick()
     tree.getElementById(id)?.focus({ preventScroll: true })
   }
@@ -96,7 +96,7 @@
   <header>
     <div>
       <h1 id={titleId}>{t('thread.title')}</h1>
-      <p class="cut small soft"><bdi>{chat.titleOf(conversation)}</bdi></p>
+      <p class="cut small soft"><bdi>{chat.titles.of(conversation)}</bdi></p>
     </div>
     <button class="icon" onclick={close} aria-label={t('thread.close')}>
       <Icon name="close" />
@@ -133,7 +133,7 @@
         </Boundary>
       {/each}
       {#if view.loading}
-        <p class="note">{chat.showOffline ? t('thread.offline') : t('log.loading')}</p>
+        <p class="note">{chat.connection.showOffline ? t('thread.offline') : t('log.loading')}</p>
       {:else if view.hasMore}
         <p class="note">
           <button onclick={() => thread.loadMore()}>{t('thread.loadMore')}</button>
@@ -141,8 +141,8 @@
       {/if}
     </div>
   </div>
-  {#if chat.notice}<p class="note problem notice" role="alert">{chat.notice}</p>{/if}
-  {#if chat.canWrite(conversation)}
+  {#if chat.notices.text}<p class="note problem notice" role="alert">{chat.notices.text}</p>{/if}
+  {#if chat.access.canWrite(conversation)}
     <Composer
       bind:this={composer}
       {chat}
@@ -150,6 +150,7 @@
       thread={root}
       bind:replying
       bind:editing
+      messages={view.root ? [view.root, ...view.replies] : view.replies}
       sent={toEnd}
     />
   {/if}
@@ -186,7 +187,7 @@
   .log {
     position: relative;
     flex: 1;
-    overflow-y: auto;
+    overflow: hidden auto;
     padding: 0 0.8rem 1rem;
   }
   .log:focus-visible {

@@ -35,6 +35,7 @@ declare const self: {
 async function onPush(data: WorkerEvents['push']['data']): Promise<void> {
   const push = parsePush(data)
   if (!push) return
+  await t.useBrowserLanguage()
   const title = (await findConversation(push.conversationId))?.title ?? t('app.title')
   const body = t('notifications.count', { count: Math.max(1, push.unread) })
   await showNotification(

@@ -34,7 +34,7 @@ scenario(`${MESSAGES} plaintext messages`, async () => {
 scenario(`${ENCRYPTED_MESSAGES} encrypted messages`, async () => {
   const [person, writer] = await Promise.all([join('cy'), peer('cal')])
   await waitForKeyPackages(person, 'cal')
-  await writer.client.encrypt({ kind: 'direct', name: 'cy' })
+  await writer.client.encryption.enable({ kind: 'direct', name: 'cy' })
   let last = await writer.send('cy', 'the keys work')
   await person.openDirect('cal')
   await person.sees('the keys work')

@@ -45,13 +45,14 @@ scenario('starting a conversation, sending, reacting and replying work by keyboa
   await amy.seesState('mouse', 'delivered')
   await amy.tabsTo('Actions for this message', 'Shift+Tab')
   await keyboard.press('Enter')
-  await amy.tabsTo('React with 😂')
+  await amy.page.getByRole('menu').waitFor()
+  await amy.tabsTo('React with 😂', 'ArrowRight')
   await keyboard.press('Enter')
   const first = await bill.sees('amy', ({ reactions }) =>
     reactions.some(({ user, text }) => user === 'amy' && text === '😂'),
   )
   await keyboard.press('Enter') // The focus returned to the menu button.
-  await amy.tabsTo('Reply')
+  await amy.tabsTo('Reply', 'ArrowDown')
   await keyboard.press('Enter')
   await keyboard.type('or lose it')
   await keyboard.press('Enter')

@@ -37,8 +37,8 @@ scenario(
     ])
     await friend.client.profiles.setDisplayName('Ann Lee')
     await friend.client.profiles.setAvatar(new Blob([DOT], { type: 'image/png' }))
-    const group = await friend.client.createGroup('Lunch', ['el-91c2'])
-    await friend.client.react(await friend.send(group, 'Pizza?'), '🍕🎉')
+    const group = await friend.client.groups.create('Lunch', ['el-91c2'])
+    await friend.client.messages.react(await friend.send(group, 'Pizza?'), '🍕🎉')
     await friend.send('el-91c2', 'The menu', { files: [new File(['soup'], 'menu.txt')] })
     const { person, page, embed } = await visitApplication('el-91c2')
     await page.getByLabel('Find a product').click()
@@ -50,7 +50,7 @@ scenario(
     const expected = {
       fontSize: '16px',
       fontStyle: 'normal',
-      paddingTop: '8px',
+      paddingTop: '4.8px',
       backgroundColor: 'rgb(255, 255, 240)',
     }
     for (const [name, value] of Object.entries(expected))
@@ -225,7 +225,7 @@ scenario(
 scenario('a draft shows names, a found file its name, and a closed chat can sign out', async () => {
   const [friend, user] = await Promise.all([peer('el-5d10'), account('el-drafter')])
   await friend.client.profiles.setDisplayName('Cy')
-  const group = await friend.client.createGroup('Plans', ['el-drafter'])
+  const group = await friend.client.groups.create('Plans', ['el-drafter'])
   await friend.send(group, '', { files: [new File(['1'], 'budget.txt')] })
   const { person, embed } = await visitApplication('el-drafter')
   const chat = await embed('synod-chat', { group: group.name })
@@ -301,7 +301,7 @@ scenario(
 
 scenario('an invitation link leads through the application', async () => {
   const [owner] = await Promise.all([peer('el-owner'), account('el-guest')])
-  const group = await owner.client.createGroup('Club', [])
+  const group = await owner.client.groups.create('Club', [])
   const { page, embed } = await visitApplication(owner.name)
   const chat = await embed('synod-chat', { group: group.name, invitationUrl: '/join' })
   await chat.getByRole('button', { name: 'Conversation details' }).click()

@@ -55,7 +55,7 @@ function sdkDevice(user, groupId) {
       timeline.subscribe(() => {})
     },
     close: () => client.close(),
-    encrypt: () => client.encrypt(group(groupId)),
+    encrypt: () => client.encryption.enable(group(groupId)),
     send: (text) => client.enqueue(group(groupId), text),
     shown() {
       const { messages } = timeline.getSnapshot()

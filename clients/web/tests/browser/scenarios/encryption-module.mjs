@@ -113,7 +113,7 @@ scenario('a policy that blocks WebAssembly leaves plain chat working, and is nam
   await person.sees('hello')
   const explanation = page.getByText("needs the directive script-src 'wasm-unsafe-eval'.")
   await waitForKeyPackages(friend, other.name)
-  await page.getByRole('button', { name: 'Encrypt this conversation' }).click()
+  await person.openEncryption()
   await page.getByRole('button', { name: 'Encrypt it' }).click()
   await explanation.waitFor()
   await inspect(page, 'encryption-blocked')
@@ -121,8 +121,8 @@ scenario('a policy that blocks WebAssembly leaves plain chat working, and is nam
   await person.send('still plain')
   assert.equal((await friend.sees(person.name, 'still plain')).encryption, undefined)
 
-  const group = await friend.client.createGroup('Sealed', [person.name, other.name])
-  await friend.client.encrypt(group)
+  const group = await friend.client.groups.create('Sealed', [person.name, other.name])
+  await friend.client.encryption.enable(group)
   await friend.send(group, 'not for this page')
   await chat.evaluate(
     (element, group) => Object.assign(element, { direct: undefined, group }),

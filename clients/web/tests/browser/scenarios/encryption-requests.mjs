@@ -39,7 +39,7 @@ async function requestWithoutConnection(person, text) {
   proxy.acceptsConnections = false
   proxy.dropConnections()
   await button('Try now').waitFor()
-  await button('Encrypt this conversation').click()
+  await person.openEncryption()
   await button('Encrypt it').click()
   await person.page.getByText('Setting up encryption').waitFor()
   await person.page.keyboard.press('Escape')
@@ -69,7 +69,7 @@ scenario(
     await person.seesState('after a reload', 'delivered')
     assert.deepEqual(fetchedModule(), [])
 
-    assert.equal(await button('Encrypt this conversation').count(), 0)
+    assert.equal(await button('Encryption is being set up').count(), 0)
   },
 )
 
@@ -85,7 +85,7 @@ scenario(
     await person.seesState('hello', 'delivered')
 
     await requestWithoutConnection(person, 'first secret')
-    await button('Encrypt this conversation').click()
+    await person.openEncryption()
     await inspect(page, 'encryption-waiting')
     await page.getByRole('dialog').getByRole('button', { name: 'Cancel encryption' }).click()
     await button('Encrypt it').waitFor()
@@ -159,7 +159,7 @@ scenario('a second tab verifies and backs up with the module of the first', asyn
   await button('Encrypted, not verified').click()
   assert.equal(
     await tab.getByLabel('Safety number').textContent(),
-    await friend.client.safetyNumber(direct(person.name)),
+    await friend.client.encryption.safetyNumber(direct(person.name)),
   )
   await button('The numbers match').click()
   await tab.keyboard.press('Escape')

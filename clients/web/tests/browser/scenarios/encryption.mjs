@@ -180,10 +180,13 @@ scenario('removed members cannot read later messages, and added members can', as
   await zed.send('before')
   await abby.openGroup('Quiet')
   await abby.sees('before')
+  await abby.page.getByRole('button', { name: 'Conversation details' }).click()
+  await abby.page.getByRole('button', { name: /^Members/ }).waitFor()
   assert.equal(
     await abby.page.getByRole('button', { name: 'Encrypt this conversation' }).count(),
     0,
   )
+  await abby.page.keyboard.press('Escape')
   await zed.enableEncryption()
   await zed.send('for three')
   await abby.sees('for three')

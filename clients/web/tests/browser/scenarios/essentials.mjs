@@ -48,7 +48,10 @@ scenario(
     await page.getByRole('button', { name: 'Remove dot.png' }).waitFor()
     await person.send('Here is mine')
     const { uris } = await friend.sees(person.name, 'Here is mine')
-    assert.deepEqual(Buffer.from(await (await friend.client.download(uris[0])).arrayBuffer()), DOT)
+    assert.deepEqual(
+      Buffer.from(await (await friend.client.files.download(uris[0])).arrayBuffer()),
+      DOT,
+    )
     await person.seesState('Here is mine', 'delivered')
 
     await allowMicrophone(page)
@@ -100,7 +103,7 @@ scenario(
     }
     for (const name of await readdir(RECORDINGS)) await play(name, `plain ${name}`)
     await waitForKeyPackages(friend, person.name)
-    await friend.client.encrypt({ kind: 'direct', name: person.name })
+    await friend.client.encryption.enable({ kind: 'direct', name: person.name })
     await play('firefox-audio.webm', 'secret recording')
     await screenshot(person.page, 'recordings')
   },

@@ -38,7 +38,7 @@ scenario(
     const first = await zalgo.send(to, LEGITIMATE)
     for (const text of LONG_CLUSTERS) {
       await assert.rejects(zalgo.send(to, text), { code: 'invalid_request' })
-      await assert.rejects(zalgo.client.updateMessage(first, { text }), {
+      await assert.rejects(zalgo.client.messages.update(first, { text }), {
         code: 'invalid_request',
         field: 'messageText',
       })

@@ -155,7 +155,7 @@ scenario(
     })
     await page.getByText('An administrator added otto').waitFor()
 
-    await spammer.client.react(await spammer.sees(group, 'Ask @oskar'), 'scam.example')
+    await spammer.client.messages.react(await spammer.sees(group, 'Ask @oskar'), 'scam.example')
     const reaction = page.getByRole('button', { name: /^scam.example by/ })
     await reaction.waitFor()
     await person.clickAction('Ask', 'Remove a reaction')

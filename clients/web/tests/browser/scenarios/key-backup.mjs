@@ -140,11 +140,11 @@ scenario(
     await waitForKeyPackages(bram, 'britt')
     await laptop.enableEncryption()
     const { seq } = await laptop.run('written in Rust', 'sent')
-    await bram.client.react(await bram.sees('britt', 'written in Rust'), '😮')
+    await bram.client.messages.react(await bram.sees('britt', 'written in Rust'), '😮')
     await laptop.run(`/edit ${seq} edited in Rust`, 'edited')
     await laptop.waitForOutput(({ change }) => change === 'reacted')
     await laptop.run(
-      `/verify ${await bram.client.safetyNumber({ kind: 'direct', name: 'britt' })}`,
+      `/verify ${await bram.client.encryption.safetyNumber({ kind: 'direct', name: 'britt' })}`,
       'verified',
     )
     const { recoveryKey } = await laptop.run('/backup', 'recoveryKey')

@@ -154,7 +154,7 @@ scenario(
     // A conversation that moves to the top does not move those in view.
     const position = () => rows.filter({ has: row(100) }).getAttribute('aria-posinset')
     const before = { position: await position(), box: await row(100).boundingBox() }
-    await (await peerDevice('helpdesk')).client.pin({ kind: 'direct', name: 'helpdesk-1' })
+    await (await peerDevice('helpdesk')).client.inbox.pin({ kind: 'direct', name: 'helpdesk-1' })
     await until('the pin arrives', async () => (await position()) !== before.position)
     assert.deepEqual(await row(100).boundingBox(), before.box)
 
@@ -202,7 +202,7 @@ scenario('links, search, forwarding and the archive reach beyond the loaded list
   await person.sees('Where is order 0?')
   await person.seesState('pelican', 'sent')
 
-  await (await peerDevice('helpdesk')).client.archive({ kind: 'direct', name: 'helpdesk-4' })
+  await (await peerDevice('helpdesk')).client.inbox.archive({ kind: 'direct', name: 'helpdesk-4' })
   await page.getByRole('button', { name: 'Archived' }).click()
   await row(4).waitFor()
   assert.equal(await rows.count(), 1)

@@ -180,7 +180,7 @@ scenario(
     await screenshot(reader.page, 'channel-reader-details')
     assert.equal(
       await dialog(reader)
-        .getByRole('button', { name: /Invitation|Banned|Rename|Delete/ })
+        .getByRole('button', { name: /Invitation|Banned|Rename|Delete (?!for me)/ })
         .count(),
       0,
     )
@@ -237,7 +237,7 @@ scenario(
   'retention is set and shown, and expired messages leave the page and its storage',
   async () => {
     const [keeper, friend] = await Promise.all([join('m-keeper'), peer('m-friend')])
-    const team = await friend.client.createGroup('Short memory', ['m-keeper'])
+    const team = await friend.client.groups.create('Short memory', ['m-keeper'])
     await friend.send(team, 'fleeting in a group')
     await friend.send('m-keeper', 'lasting')
     await keeper.openDirect('m-friend')
@@ -255,12 +255,12 @@ scenario(
       async () =>
         (await friend.client.timeline(direct).load()).conversation.retention === 7 * 86_400,
     )
-    await friend.client.setRetention(direct, 1)
+    await friend.client.inbox.setRetention(direct, 1)
     await friend.send(direct, 'fleeting in private')
 
     await keeper.openGroup('Short memory')
     await keeper.sees('fleeting in a group')
-    await friend.client.setRetention(team, 1)
+    await friend.client.inbox.setRetention(team, 1)
     await keeper.page.getByText('m-friend set messages to disappear after 1 second').waitFor()
     await until(
       'nothing fleeting is stored',

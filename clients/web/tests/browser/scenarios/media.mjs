@@ -26,7 +26,7 @@ async function inspect(page, name) {
 
 async function encrypt(sender, reader) {
   await waitForKeyPackages(sender, reader.name)
-  await sender.client.encrypt({ kind: 'direct', name: reader.name })
+  await sender.client.encryption.enable({ kind: 'direct', name: reader.name })
   await sender.send(reader.name, 'keys first')
   await reader.sees('keys first')
 }
@@ -103,7 +103,8 @@ scenario(
           image.height <= image.closest('.frame').offsetHeight &&
           getComputedStyle(image).objectFit === 'scale-down',
       )
-    assert.ok(await page.locator('article .frame img').evaluateAll(isWhole))
+    // Only an album crops its pictures.
+    assert.ok(await page.locator('article .files > .frame img').evaluateAll(isWhole))
     const thumbnail = person.message('album').getByRole('button', { name: 'View tall.jpg' })
     await thumbnail.scrollIntoViewIfNeeded()
     await inspect(page, 'pictures')
@@ -127,8 +128,9 @@ scenario(
       )
     }
     await inspect(page, 'viewer')
-    await viewer.getByRole('button', { name: 'Actual size' }).click()
-    assert.equal((await viewer.getByRole('img').boundingBox()).height, 1600)
+    await viewer.getByRole('button', { name: 'Zoom' }).click()
+    const zoomed = viewer.getByRole('img', { name: 'tall.jpg' })
+    await until('it has its own size', async () => (await zoomed.boundingBox()).height === 1600)
     await viewer.getByRole('button', { name: 'Previous picture' }).click()
     assert.equal(await person.download('Save strip.png'), files[3].buffer.toString())
     await page.keyboard.press('Escape')
@@ -314,7 +316,7 @@ scenario(
 
     // The copy is not in the page's cache, so it streams.
     const durationMs = Number(/durationMs=(\d+)/.exec(uris[0])[1])
-    const file = new File([await friend.client.download(uris[0])], 'note.webm', {
+    const file = new File([await friend.client.files.download(uris[0])], 'note.webm', {
       type: 'audio/webm',
     })
     await friend.send(person.name, 'echo', { files: [{ file, durationMs, voice: true }] })

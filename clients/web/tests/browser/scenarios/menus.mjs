@@ -4,7 +4,6 @@ import { account, join, PHONE, scenario, screenshot, until } from '../support/ha
 
 /** A phone whose keyboard is open. */
 const SHORT = { width: 320, height: 300 }
-/** The smallest screen on which a message's menu is part of the log. */
 const SMALL = { width: 320, height: 490 }
 
 /** Waits until every side of each element is on the screen, and nothing covers it. */
@@ -63,12 +62,15 @@ scenario('every menu is wholly visible at each edge of a small screen', async ()
         .message(text)
         .evaluate((article, block) => article.scrollIntoView({ block }), block)
       await toggle(more(text))
-      await isWhollyVisible(
-        `the menu of ${text} at ${viewport.height} px`,
-        page.getByRole('toolbar').getByRole('button'),
-      )
+      const where = `the menu of ${text} at ${viewport.height} px`
+      const items = page.getByRole('menu').locator('button')
+      await isWhollyVisible(where, page.getByRole('dialog'))
+      // It scrolls if the screen is lower than it is.
+      await isWhollyVisible(`the start of ${where}`, items.first())
       if (viewport === PHONE && text === 'the newest') await screenshot(page, 'menu')
-      await toggle(more(text))
+      await page.keyboard.press('End')
+      await isWhollyVisible(`the end of ${where}`, items.last())
+      await page.keyboard.press('Escape')
     }
   }
 

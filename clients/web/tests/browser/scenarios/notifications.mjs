@@ -38,7 +38,7 @@ scenario(
     await noel.send('nora', 'in **another** one')
     await worker.shows('noel: in another one')
     await button('Conversation details').click()
-    await page.getByLabel('Mute this conversation').check()
+    await page.getByLabel('Nothing (muted)').check()
     await inspect(page, 'mute')
     await page.keyboard.press('Escape')
     assert.equal(await worker.click(), 'an open tab')

@@ -152,7 +152,7 @@ scenario(
     ])
     const { page } = fern
     await fritz.client.profiles.setDisplayName('Fritz Ångström')
-    const group = await fritz.client.createGroup('Editors', ['fern', 'faker'])
+    const group = await fritz.client.groups.create('Editors', ['fern', 'faker'])
     const typed = '¯\\_(ツ)_/¯ snake_case 2*3*4 <b>x</b>\n\n    indented [a](javascript:alert(1))'
     await fritz.send(group, typed)
     await fritz.send(
@@ -203,7 +203,7 @@ scenario(
     assert.equal(await box.inputValue(), 'hi @fritz and @faker ')
     await box.pressSequentially('@f')
     await box.press('Escape')
-    await box.press('Enter')
+    await box.press('Control+Enter')
     assert.deepEqual((await fritz.sees(group, 'hi @fritz and @faker @f')).mentions, [
       'faker',
       'fritz',
@@ -211,7 +211,7 @@ scenario(
     await page.locator('.mention:not(.me)', { hasText: '@Fritz Ångström' }).waitFor()
 
     await fritz.client.profiles.setDisplayName('Fritz Berg')
-    await fritz.client.setRole(group.name, 'fern', 'admin')
+    await fritz.client.groups.setRole(group.name, 'fern', 'admin')
     await fritz.send(group, 'renamed')
     await fern.message('renamed').getByText('Fritz Berg').waitFor()
     await page.getByText(/^.Fritz Berg. \(@fritz\) made you an admin$/).waitFor()
@@ -242,7 +242,7 @@ scenario(
         [message.custom, message.attachments[0].name],
         [{ 'synod.forwarded': true }, `${text}.txt`],
       )
-      assert.equal(await (await who.client.download(message.uris[0])).text(), contents)
+      assert.equal(await (await who.client.files.download(message.uris[0])).text(), contents)
       return message
     }
     const sendFile = (who, text, contents) =>
@@ -252,7 +252,7 @@ scenario(
     await other.send('fiona', 'hello')
     const menu = await sendFile(open, 'menu', 'soup')
     await until('encryption is possible', () =>
-      secret.client.encrypt({ kind: 'direct', name: 'fiona' }).then(
+      secret.client.encryption.enable({ kind: 'direct', name: 'fiona' }).then(
         () => true,
         () => false,
       ),

@@ -81,7 +81,7 @@ scenario(
     )
     // A new device, which opens the conversation before it has the list.
     const timeZone = 'Asia/Kolkata'
-    const rhea = await join('rhea', { locale: 'de-DE', timezoneId: timeZone })
+    const rhea = await join('rhea', { locale: 'nl-NL', timezoneId: timeZone })
     const { page } = rhea
     await rhea.openDirect('rolf')
     await seesDivider(rhea, 'line 2.')
@@ -89,11 +89,11 @@ scenario(
     const sentAt = new Date(await time.getAttribute('datetime'))
     assert.equal(
       await time.textContent(),
-      sentAt.toLocaleTimeString('de', { timeStyle: 'short', timeZone }),
+      sentAt.toLocaleTimeString('nl', { timeStyle: 'short', timeZone }),
     )
     assert.match(
       await time.getAttribute('title'),
-      new RegExp(`^${sentAt.toLocaleDateString('de', { dateStyle: 'full', timeZone })}`),
+      new RegExp(`^${sentAt.toLocaleDateString('nl', { dateStyle: 'full', timeZone })}`),
     )
     const first = await readsWhatIsVisible(rhea, reader)
     // The cluster stops counting at 1,000.
@@ -153,7 +153,7 @@ scenario(
   async () => {
     const [thea, tobias, tamsin] = await Promise.all([join('thea'), peer('tobias'), peer('tamsin')])
     const { page } = thea
-    const team = await tobias.client.createGroup('Planning', ['thea', 'tamsin'])
+    const team = await tobias.client.groups.create('Planning', ['thea', 'tamsin'])
     const root = await tobias.send(team, 'Where do we meet on Friday?')
     await tamsin.send(team, 'At the station', { thread: root.seq })
     await thea.openGroup('Planning')
@@ -162,7 +162,7 @@ scenario(
     await tamsin.sees(team, own.text)
     await thea.clickAction('Unrelated', 'Who has read it')
     await page.getByRole('list', { name: 'Received by 2' }).waitFor()
-    tobias.client.markRead(own)
+    tobias.client.inbox.markRead(own)
     await page.getByRole('list', { name: 'Read by 1' }).getByText('tobias').waitFor()
     await page.getByRole('list', { name: 'Received by 1' }).getByText('tamsin').waitFor()
     await checkScreen(page, 'receipts')
@@ -185,7 +185,7 @@ scenario(
     await panel.waitFor({ state: 'detached' })
 
     await waitForKeyPackages(thea, 'tamsin')
-    await tobias.client.encrypt(team)
+    await tobias.client.encryption.enable(team)
     const secret = await tobias.send(team, HOSTILE)
     await page.setViewportSize({ ...PHONE, width: 360 })
     await thea.clickAction('onerror', 'Reply in thread')

@@ -137,11 +137,26 @@ export async function sendBulk(from, to, items) {
   socket.close()
 }
 
+/** Runs in a page. Starts its own preloading, and resolves once the scripts and their styles are there. */
+async function loadModules() {
+  dispatchEvent(new Event('pointermove'))
+  const scripts = document.querySelectorAll('link[rel=kept][href$=".js"]')
+  await Promise.all([...scripts].map(({ href }) => import(href)))
+  const loading = [...document.querySelectorAll('link[rel=stylesheet]')].filter(
+    ({ sheet }) => !sheet,
+  )
+  await Promise.all(
+    loading.map((link) => new Promise((done) => link.addEventListener('load', done))),
+  )
+}
+
 /**
  * Takes all browsers offline and waits until each page notices. A message written during the
  * disconnect might still be sent.
  */
 export async function goOffline() {
+  // A service worker would have stored the page's modules, but most scenarios block it.
+  for (const { page } of people) await page.evaluate(loadModules)
   for (const { context } of people) await context.setOffline(true)
   proxy.cut()
   for (const { page } of people)

@@ -106,7 +106,8 @@ export class Person {
 
   async send(text, page = this.page) {
     await page.getByRole('textbox', { name: /^Message to/ }).fill(text)
-    await page.keyboard.press('Enter')
+    // On a touch screen, Enter alone adds a line.
+    await page.keyboard.press('Control+Enter')
   }
 
   /** Sends a message and waits only until it is queued and displayed. */
@@ -134,12 +135,36 @@ export class Person {
     return page.locator('article .text').allTextContents()
   }
 
+  /** Returns an entry of the open menu, which may be a reaction. */
+  menuItem(name) {
+    const menu = this.page.getByRole('menu')
+    return menu
+      .getByRole('menuitem', { name })
+      .or(menu.getByRole('menuitemcheckbox', { name }))
+      .first()
+  }
+
+  /** Opens the dialog about encryption: by the lock in the header, or without one from the details. */
+  async openEncryption() {
+    const header = this.page.locator('section > header')
+    const lock = header.getByRole('button', { name: /^Encrypt/ })
+    const offer = this.page
+      .getByRole('dialog')
+      .getByRole('button', { name: 'Encrypt this conversation' })
+    await header.getByRole('button', { name: 'Conversation details' }).click()
+    await offer.or(lock).first().waitFor()
+    // Another member may turn it on at any moment, and the offer then disappears.
+    if (await offer.evaluateAll((buttons) => buttons.map((button) => button.click()).length)) return
+    await this.page.keyboard.press('Escape')
+    await lock.click()
+  }
+
   /** Clicks an entry of a message's action menu, and confirms a deletion. */
   async clickAction(text, what) {
     const message = this.message(text).first()
     await message.hover()
     await message.getByRole('button', { name: 'Actions for this message' }).click()
-    await message.getByRole('button', { name: what }).first().click()
+    await this.menuItem(what).click()
     if (what === 'Delete for everybody')
       await this.page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click()
   }
@@ -155,10 +180,7 @@ export class Person {
 
   /** Enables encryption in the open conversation, unless it is already on. */
   async enableEncryption() {
-    await this.page
-      .locator('section > header')
-      .getByRole('button', { name: /^Encrypt/ })
-      .click()
+    await this.openEncryption()
     const sheet = this.page.getByRole('dialog')
     const done = sheet.getByRole('heading', { name: 'Encrypted', exact: true })
     const begin = sheet.getByRole('button', { name: 'Encrypt it' })

@@ -1,0 +1,49 @@
+// `client.blocks`: the users whom this user has blocked.
+
+import { pathSegment } from '../http.js'
+import { LiveQuery } from '../observable.js'
+import type { BlockList } from '../types.js'
+import type { ClientContext } from './context.js'
+
+/** The blocked users as this device knows them, which can be observed. The other calls reject while offline. */
+export class Blocks extends LiveQuery<BlockList> {
+  /** @internal */
+  constructor(private readonly context: ClientContext) {
+    super(context.source, { users: [], loading: true }, async () => ({
+      users: await context.store.list('blocked'),
+      loading: false,
+    }))
+  }
+
+  /** Stops a user from writing to this user, adding them to groups and seeing their presence. */
+  add(userId: string): Promise<void> {
+    return this.#setBlocked(userId, true)
+  }
+  remove(userId: string): Promise<void> {
+    return this.#setBlocked(userId, false)
+  }
+
+  /** Fetches the ids of the blocked users, which picks up the changes of other devices. */
+  async fetch(): Promise<string[]> {
+    const before = await this.context.store.list('blocked')
+    const users = await this.context.rest.blockedUsers()
+    // The response may predate a block or unblock that was stored meanwhile.
+    await this.#updateBlocked((now) => (now.join(' ') === before.join(' ') ? users : now))
+    return users
+  }
+
+  async #setBlocked(userId: string, isBlocked: boolean): Promise<void> {
+    await this.context.rest.call(
+      isBlocked ? 'PUT' : 'DELETE',
+      `/v1/blocks/${pathSegment('userId', userId)}`,
+    )
+    await this.#updateBlocked((users) =>
+      [...users.filter((other) => other !== userId), ...(isBlocked ? [userId] : [])].sort(),
+    )
+  }
+
+  async #updateBlocked(modify: (users: string[]) => string[]): Promise<void> {
+    await this.context.store.updateList('blocked', modify)
+    this.context.changed()
+  }
+}

@@ -1,0 +1,168 @@
+// `client.encryption`: turns end-to-end encryption on, and verifies contacts.
+
+import { invalid, SynodError, type Problem } from '../errors.js'
+import {
+  checkName,
+  checkPeer,
+  deriveConversationId,
+  type ConversationId,
+  type Peer,
+} from '../ids.js'
+import type { CallKeys } from '../keys/calls.js'
+import { requireEncryptionSupport } from '../keys/module.js'
+import { encryptionRefused } from '../keys/store.js'
+import type { Verifier } from '../keys/verifier.js'
+import { LiveQuery } from '../observable.js'
+import type { Conversation } from '../records.js'
+import type { Loadable, Verifications } from '../types.js'
+import type { ClientContext } from './context.js'
+import { ENCRYPTION_CANCELLED } from './outgoing.js'
+
+/** How long `enable` waits for the cluster's answer. */
+const ENCRYPTION_WAIT_MS = 30_000
+
+/** End-to-end encryption of conversations. The user's own keys are in `client.identity` and `client.keyBackup`. */
+export class Encryption {
+  /** @internal */
+  constructor(
+    private readonly context: ClientContext,
+    private readonly verifier: Verifier,
+    private readonly callKeys: CallKeys,
+  ) {}
+
+  /**
+   * Turns end-to-end encryption on for good. In a group this needs an owner or admin. Messages that are
+   * queued after this call wait for the keys. It resolves once the conversation is encrypted; if that
+   * takes long, it resolves earlier, and the conversation's `encryptionRequested` stays set.
+   *
+   * If the cluster refuses, it rejects with `encryption_refused` and the reason. The request is then over:
+   * the messages that waited for it fail with the same problem, and later ones are not encrypted. A new
+   * request ends in the same way if it rejects with another problem, such as `no_reader` (no other member
+   * has a device that could decrypt), `unsupported_in_channel`, `crypto_unavailable` or `crypto_blocked`.
+   */
+  async enable(peer: Peer): Promise<void> {
+    const conversation = this.context.conversationId(peer)
+    requireEncryptionSupport()
+    const me = this.context.requireUser()
+    // This comes before any request, which a node could delay until the next message has left as plaintext.
+    const isNew = await this.context.store.requestEncryption(conversation, checkPeer(peer))
+    try {
+      await this.context.rest.checkCanEncrypt(conversation, peer, me)
+      await this.callKeys('start')
+    } catch (error) {
+      if (!isNew || !(error instanceof SynodError)) throw error
+      // Another member, or this device's engine, may have succeeded meanwhile.
+      if ((await this.context.store.conversation(conversation))?.encrypted) return
+      await this.#cancelEncryption(conversation, encryptionRefused(error.problem))
+      throw error
+    }
+    this.context.tabs.outboxChanged()
+    const row = await this.#encryptionOutcome(conversation)
+    if (row?.encrypted) return
+    if (row?.encryptionRequested === false) throw new SynodError(ENCRYPTION_CANCELLED)
+    if (!row?.encryptionRefused) return
+    await this.#cancelEncryption(conversation, row.encryptionRefused)
+    throw new SynodError(row.encryptionRefused)
+  }
+
+  /**
+   * Withdraws a request for encryption that is still waiting or was refused, so that messages are sent
+   * without it again. Those that waited fail with `encryption_cancelled`, since they were written to be
+   * encrypted. Call it only when the user asks. Rejects with `conflict` if the conversation is encrypted.
+   */
+  async cancel(peer: Peer): Promise<void> {
+    await this.#cancelEncryption(this.context.conversationId(peer), ENCRYPTION_CANCELLED)
+  }
+
+  /**
+   * Fetches the identity of the peer, or in a group of `member`, and returns their 60-digit safety number
+   * with this user. If it is equal on both sides, each has the other's real identity key. Undefined if
+   * this device is not approved, or they have no approved device.
+   */
+  async safetyNumber(peer: Peer, member?: string): Promise<string | undefined> {
+    const user = checkPeer(peer).kind === 'direct' ? peer.name : member
+    if (user === undefined) return undefined
+    checkName('member', user)
+    return this.verifier.safetyNumber(user)
+  }
+
+  /**
+   * Remembers that the user compared `safetyNumber` with the peer, or in a group with `member`. From then on,
+   * sending pauses in every conversation with them while either user has a device there that they have not
+   * approved. Rejects with `safety_number_changed` if the number is not the current one, with `device_not_approved`, or with `no_identity`.
+   */
+  async verify(peer: Peer, safetyNumber: string, member?: string): Promise<void> {
+    const user = checkPeer(peer).kind === 'direct' ? peer.name : member
+    if (user === undefined || user === this.context.requireUser())
+      throw invalid('member', 'must be another member')
+    checkName('member', user)
+    if (typeof safetyNumber !== 'string') throw invalid('safetyNumber', 'must be a string')
+    await this.verifier.verify(user, safetyNumber)
+  }
+
+  /** Removes a user's verification, which resumes the conversations that it paused. */
+  async unverify(userId: string): Promise<void> {
+    const me = this.context.requireUser()
+    checkName('userId', userId)
+    if (userId === me)
+      throw invalid('userId', 'must be another user; approve or sign out a device of your own')
+    await this.callKeys('unverify', userId, Date.now())
+  }
+
+  /**
+   * Ends the warnings about the users in a conversation's `unapprovedDevices`, in all conversations. A
+   * device that still pauses one is recorded again. Call it only when the user asks.
+   */
+  async dismissWarnings(peer: Peer): Promise<void> {
+    const row = await this.context.store.conversation(this.context.conversationId(peer))
+    const users = new Set(row?.unapprovedDevices?.map(({ user }) => user))
+    if (users.size > 0) await this.callKeys('dismissWarnings', [...users])
+  }
+
+  /** Returns the verification state of each other member of an encrypted conversation. */
+  verifications(peer: Peer): Loadable<Verifications> {
+    const checked = checkPeer(peer)
+    return new LiveQuery<Verifications>(
+      this.context.source,
+      { members: [], verified: false, loading: true },
+      async () => {
+        const me = this.context.source.userId
+        if (!me) return { members: [], verified: false, loading: false }
+        return {
+          ...(await this.context.store.keys.verifications(deriveConversationId(me, checked))),
+          loading: false,
+        }
+      },
+    )
+  }
+
+  /** Returns the conversation once its request for encryption has an outcome; undefined if that takes long. */
+  #encryptionOutcome(id: ConversationId): Promise<Conversation | undefined> {
+    return new Promise((resolve) => {
+      const finish = (row?: Conversation) => {
+        clearTimeout(timer)
+        unsubscribe()
+        resolve(row)
+      }
+      const check = () => {
+        if (this.context.source.isClosed) return finish()
+        this.context.store.conversation(id).then(
+          (row) => {
+            const isOver = !row?.encryptionRequested || row.encrypted
+            if (isOver || row.encryptionRefused || row.encryptionStalled) finish(row)
+          },
+          () => finish(),
+        )
+      }
+      const timer = setTimeout(finish, ENCRYPTION_WAIT_MS)
+      const unsubscribe = this.context.source.onChange(check)
+      check()
+    })
+  }
+
+  async #cancelEncryption(id: ConversationId, problem: Problem): Promise<void> {
+    const updates = await this.context.store.cancelEncryption(id, problem)
+    this.context.tabs.broadcast({ kind: 'changed', updates })
+    this.context.tabs.outboxChanged()
+  }
+}

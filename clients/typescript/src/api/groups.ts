@@ -1,0 +1,192 @@
+// `client.groups`: groups and channels, and their members.
+
+import { memberBatches, pathSegment } from '../http.js'
+import { group, type Peer } from '../ids.js'
+import { checkAvatar, type Profiles } from '../profiles/profiles.js'
+import { newConversation, type Conversation, type CustomData } from '../records.js'
+import { groupPath } from '../rest.js'
+import type { BanPage, Group, MemberPage, Role } from '../types.js'
+import type { ClientContext } from './context.js'
+
+/** Creates and manages groups and channels. A `groupId` is the `name` of the group's peer. The calls reject while offline. */
+export class Groups {
+  /** @internal */
+  constructor(
+    private readonly context: ClientContext,
+    private readonly profiles: Profiles,
+  ) {}
+
+  /** Creates a group that this user owns. The `name` of the result is the group's id. */
+  create(name: string, members: string[], { custom }: { custom?: CustomData } = {}): Promise<Peer> {
+    return this.#create('group', name, members, { custom })
+  }
+
+  /**
+   * Creates a channel that this user owns, with up to 1,000 other members; `addMembers` adds more.
+   * Only its owners and admins post, unless `posting` is `members`. The calls for groups also apply to channels.
+   */
+  createChannel(
+    name: string,
+    members: string[] = [],
+    { custom, posting }: { custom?: CustomData; posting?: Group['posting'] } = {},
+  ): Promise<Peer> {
+    return this.#create('channel', name, members, { custom, posting })
+  }
+
+  /** Fetches a group, and updates its conversation's `role` and `capabilities`, and a channel's `memberCount`. */
+  async get(groupId: string): Promise<Group> {
+    const id = this.context.conversationId(group(groupId))
+    const row = await this.context.store.conversation(id)
+    const found = await this.context.rest.group(groupId)
+    await this.context.store.saveRole(id, found, row?.changes ?? 0)
+    if (found.kind === 'channel')
+      await this.context.store.update(id, { memberCount: found.memberCount })
+    this.context.changed()
+    return found
+  }
+
+  async rename(groupId: string, name: string): Promise<void> {
+    await this.context.rest.call('PATCH', groupPath(groupId), { name })
+  }
+
+  /** Returns the image of a conversation's `avatar`; undefined without one. Each version is downloaded once, and stored. */
+  async avatar({ peer, avatar }: Pick<Conversation, 'peer' | 'avatar'>): Promise<Blob | undefined> {
+    if (!avatar) return undefined
+    const path = `${groupPath(peer.name)}/avatar`
+    const key = `${path}/${avatar}`
+    const stored = await this.context.store.file(key)
+    if (stored) return stored
+    const image = await this.profiles.download(path)
+    await this.context.store.cacheFile(key, image, Date.now())
+    return image
+  }
+
+  /** Sets a group's picture to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null` removes it. Needs `update`. */
+  async setAvatar(groupId: string, image: Blob | null): Promise<void> {
+    const path = `${groupPath(groupId)}/avatar`
+    checkAvatar(image)
+    await (image ? this.context.rest.putBlob(path, image) : this.context.rest.call('DELETE', path))
+    // The change stands if this fails, and its frame brings the entry too.
+    await this.context.entries.refetch(this.context.conversationId(group(groupId))).catch(() => {})
+  }
+
+  /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
+  async addMembers(groupId: string, members: string[]): Promise<void> {
+    for (const batch of memberBatches(members))
+      await this.context.rest.call('POST', `${groupPath(groupId)}/members`, { members: batch })
+    await this.#refreshMemberCount(groupId)
+  }
+
+  async removeMember(groupId: string, userId: string): Promise<void> {
+    await this.context.rest.call('DELETE', memberPath(groupId, userId))
+    if (userId !== this.context.source.userId) await this.#refreshMemberCount(groupId)
+  }
+
+  /** Returns up to `limit` members (100 by default, at most 1,000) after the user `after`. In a channel this needs an owner or admin. */
+  async listMembers(groupId: string, page: PageOptions = {}): Promise<MemberPage> {
+    return this.context.rest.call('GET', `${groupPath(groupId)}/members?${pageQuery(page)}`)
+  }
+
+  async setRole(groupId: string, userId: string, role: Role): Promise<void> {
+    await this.context.rest.call('PUT', memberPath(groupId, userId), { role })
+  }
+
+  /** Removes a user from a group, if they are a member, and keeps them out. Needs an owner or admin. */
+  async ban(groupId: string, userId: string): Promise<void> {
+    await this.context.rest.call('PUT', banPath(groupId, userId))
+    await this.#refreshMemberCount(groupId)
+  }
+
+  /** Lifts a ban. The user does not become a member again. */
+  async unban(groupId: string, userId: string): Promise<void> {
+    await this.context.rest.call('DELETE', banPath(groupId, userId))
+  }
+
+  /** Returns up to `limit` banned users (at most 100) after the user `after`. */
+  async listBans(groupId: string, page: PageOptions = {}): Promise<BanPage> {
+    const path = `${groupPath(groupId)}/bans?${pageQuery(page)}`
+    const { bans, next } = await this.context.rest.call<{
+      bans: { userId: string }[]
+      next: string | null
+    }>('GET', path)
+    return { users: bans.map(({ userId }) => userId), next }
+  }
+
+  async leave(groupId: string): Promise<void> {
+    await this.removeMember(groupId, this.context.requireUser())
+    await this.#markLeft(groupId)
+  }
+
+  /** Deletes a group and its messages for all members. Needs an owner. */
+  async delete(groupId: string): Promise<void> {
+    await this.context.rest.call('DELETE', groupPath(groupId))
+    await this.#markLeft(groupId)
+  }
+
+  async #create(
+    kind: Group['kind'],
+    name: string,
+    members: string[],
+    { custom, posting }: { custom: CustomData | undefined; posting?: Group['posting'] },
+  ): Promise<Peer> {
+    const { groupId, conversationId } = await this.context.rest.createGroup({
+      kind,
+      name,
+      members,
+      custom,
+      posting,
+    })
+    const peer = group(groupId)
+    const memberCount = members.length + 1
+    await this.context.store.addGroup({
+      ...newConversation(conversationId, peer),
+      kind,
+      title: name,
+      memberCount,
+      at: Date.now(),
+    })
+    await this.context.store.saveRole(
+      conversationId,
+      { role: 'owner', name, memberCount, posting },
+      0,
+    )
+    this.context.tabs.outboxChanged()
+    return peer
+  }
+
+  async #markLeft(groupId: string): Promise<void> {
+    await this.context.store.update(this.context.conversationId(group(groupId)), {
+      left: true,
+      role: undefined,
+      roleAsOf: undefined,
+    })
+    this.context.tabs.outboxChanged()
+  }
+
+  /** No frame reports that a channel's members changed. If this fetch fails, the next one corrects the count. */
+  async #refreshMemberCount(groupId: string): Promise<void> {
+    const id = this.context.conversationId(group(groupId))
+    if ((await this.context.store.conversation(id))?.kind === 'channel')
+      await this.context.entries.refetch(id).catch(() => {})
+  }
+}
+
+function memberPath(groupId: string, userId: string): string {
+  return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}`
+}
+
+function banPath(groupId: string, userId: string): string {
+  return `${groupPath(groupId)}/bans/${pathSegment('userId', userId)}`
+}
+
+interface PageOptions {
+  after?: string | null | undefined
+  limit?: number
+}
+
+function pageQuery({ after, limit }: PageOptions): URLSearchParams {
+  return new URLSearchParams({
+    ...(after && { after }),
+    ...(limit !== undefined && { limit: String(limit) }),
+  })
+}

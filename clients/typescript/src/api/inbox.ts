@@ -1,0 +1,209 @@
+// `client.inbox`: the conversation list, and what the user sets on its entries.
+
+import { invalid, SIGNED_OUT, SynodError } from '../errors.js'
+import { toOutgoingFile } from '../files/uploader.js'
+import { validMediaInfo } from '../files/uri.js'
+import { checkPeer, generateId, type ConversationId, type Peer } from '../ids.js'
+import type { EntryChange } from '../list/edits.js'
+import { markAllRead } from '../list/mark-all-read.js'
+import { isCurrent } from '../list/state.js'
+import { conversationWindow } from '../list/views.js'
+import type { Conversation, NotificationLevel } from '../records.js'
+import type { StoreUpdate } from '../store.js'
+import type {
+  ConversationFilter,
+  ConversationWindow,
+  Draft,
+  FoundConversations,
+  UnreadTotal,
+} from '../types.js'
+import type { ClientContext, MessageRef } from './context.js'
+
+/**
+ * The user's conversations. Marking as unread, pinning, archiving, setting the notification level and deleting
+ * show at once and are queued while offline. Those calls resolve when the cluster has stored the change,
+ * which then reaches the user's other devices.
+ */
+export class Inbox {
+  /** @internal */
+  constructor(private readonly context: ClientContext) {}
+
+  /** Returns a window on the conversations that match `filter`. It does nothing until it is subscribed to or loaded. */
+  list(filter: ConversationFilter = {}): ConversationWindow {
+    return conversationWindow(this.context.source, filter)
+  }
+
+  /**
+   * Returns a conversation by its id, such as that of a search result, and fetches it if it is not stored.
+   * Undefined if the user has no such conversation, or has left it.
+   */
+  async get(id: ConversationId): Promise<Conversation | undefined> {
+    this.context.requireUser()
+    if (!/^[0-9a-f]{32}$/.test(id)) throw invalid('id', 'must be the id of a conversation')
+    const [list, stored] = await Promise.all([
+      this.context.store.listState(),
+      this.context.store.conversation(id),
+    ])
+    if (stored && !stored.left && (stored.listed || isCurrent(list, id, stored))) {
+      this.context.tabs.request({ kind: 'list', request: { kind: 'entry', id } })
+      return stored
+    }
+    return (await this.context.entries.fetch(id)) ? this.context.store.conversation(id) : undefined
+  }
+
+  /**
+   * Asks the cluster for the conversations in whose name each word of `query` starts a word, whatever its
+   * case and accents: "ro bi" finds "Road bike". The name is that of the group, or of the other user. One
+   * request searches about 8,000 conversations; if `next` is set, pass it as `after` to go on.
+   * Rejects while offline, and with `not_allowed` until a cluster of 0.2 has finished its upgrade.
+   */
+  async find(
+    query: string,
+    { after, ...filter }: ConversationFilter & { after?: string | undefined } = {},
+  ): Promise<FoundConversations> {
+    const me = this.context.requireUser()
+    if (typeof query !== 'string' || !query.trim())
+      throw invalid('query', 'must be a string that is not empty')
+    const page = await this.context.rest.conversations({ filter, name: query, after }, me)
+    const conversations = await this.context.entries.merge(me, page)
+    return { conversations, next: page.next, incomplete: page.isIncomplete }
+  }
+
+  /** Fetches the unread totals once. `client.unread` keeps them current, and adds the mentions in encrypted conversations. */
+  unreadTotal(): Promise<UnreadTotal> {
+    return this.context.rest.unread()
+  }
+
+  /** Marks a message and all before it as read, and removes the mark of `markUnread`. */
+  markRead({ conversation, seq }: MessageRef): void {
+    this.context.tabs.request({ kind: 'read', conversation, seq })
+  }
+
+  /**
+   * Marks every conversation as read, at most 100 in a second. It is not queued, and rejects while
+   * offline. If it rejects, some conversations may be marked, and it is safe to repeat the call.
+   */
+  async markAllRead(): Promise<void> {
+    const me = this.context.requireUser()
+    const changed = (updates: StoreUpdate[]) =>
+      this.context.tabs.broadcast({ kind: 'changed', updates })
+    await markAllRead({
+      me,
+      rest: this.context.rest,
+      checkActive: () => {
+        if (this.context.requireUser() !== me) throw new SynodError(SIGNED_OUT)
+      },
+      onConfirmed: async (entries) => {
+        const reads = entries.map(
+          ({ id, last }) =>
+            ({ type: 'read', conversation: id, seq: last, acknowledged: true }) as const,
+        )
+        changed((await this.context.store.record(reads, me, '')).updates)
+      },
+      markEncrypted: async (entries) => {
+        if (entries.length === 0) return
+        changed(
+          (await this.context.store.mergeList(entries, {}, () => this.context.source.userId !== me))
+            .updates,
+        )
+        for (const { id, last } of entries) this.markRead({ conversation: id, seq: last })
+      },
+    })
+    // A node does not report a device's own confirmations to it.
+    this.context.tabs.retryNow()
+  }
+
+  /**
+   * Marks a conversation as unread, as a reminder. The mark shows on all of the user's devices until one
+   * of them reads the conversation, or until `marked` is false. The receipts that others see do not change.
+   */
+  markUnread(peer: Peer, marked = true): Promise<void> {
+    return this.#edit(peer, { kind: 'markedUnread', value: Boolean(marked) })
+  }
+
+  /** Sets the conversation's `pinned`, which keeps it at the top of the list. `messages.pin` pins a message. */
+  pin(peer: Peer): Promise<void> {
+    return this.#edit(peer, { kind: 'pinned', value: true })
+  }
+  unpin(peer: Peer): Promise<void> {
+    return this.#edit(peer, { kind: 'pinned', value: false })
+  }
+
+  /** Sets the conversation's `archived`. Its messages still count as unread, unless it is also muted. */
+  archive(peer: Peer): Promise<void> {
+    return this.#edit(peer, { kind: 'archived', value: true })
+  }
+  unarchive(peer: Peer): Promise<void> {
+    return this.#edit(peer, { kind: 'archived', value: false })
+  }
+
+  /**
+   * Sets which messages notify the user and count in `client.unread`; `none` mutes the conversation. A node
+   * cannot see the mentions of an encrypted message, so there `mentions` notifies only while a client runs.
+   */
+  async setNotifications(peer: Peer, level: NotificationLevel): Promise<void> {
+    if (!['all', 'mentions', 'none'].includes(level))
+      throw invalid('level', 'must be all, mentions or none')
+    await this.#edit(peer, { kind: 'notifications', value: level })
+  }
+
+  /**
+   * Deletes a conversation for this user alone, for good: its messages go from all of their devices and from
+   * their key backup, and lists leave it out until the next message. They stay a member, and the others
+   * notice nothing. Messages that this device did not know of at the time of the call are kept.
+   */
+  async deleteHistory(peer: Peer): Promise<void> {
+    const id = this.context.conversationId(peer)
+    const row = (await this.context.store.conversation(id)) ?? (await this.get(id))
+    await this.#edit(peer, { kind: 'cleared', value: row?.last ?? 0 })
+  }
+
+  /**
+   * Sets the `retention` in seconds; 0 keeps messages. In a group this needs an owner, and also erases
+   * existing messages. In a direct conversation it applies to later ones.
+   */
+  async setRetention(peer: Peer, seconds: number): Promise<void> {
+    const id = this.context.conversationId(peer)
+    if (!Number.isSafeInteger(seconds) || seconds < 0)
+      throw invalid('seconds', 'must be a whole number that is not negative')
+    await this.context.rest.call('PUT', `/v1/conversations/${id}/retention`, {
+      seconds: seconds || null,
+    })
+    await this.context.store.update(id, { retention: seconds || undefined })
+    this.context.changed()
+  }
+
+  /** Returns the message that the user was writing in a conversation on this device. */
+  async draft(peer: Peer): Promise<Draft> {
+    const { files, ...draft } = await this.context.store.draft(this.context.conversationId(peer))
+    return {
+      ...draft,
+      files: files.map(({ blob, name, type, ...info }) => ({
+        file: new File([blob!], name, { type }),
+        ...validMediaInfo(info),
+      })),
+    }
+  }
+
+  /** Stores those parts of a draft that are given, on this device. Sending a message outside a thread clears it. */
+  async saveDraft(peer: Peer, { text, replyTo, files }: Partial<Draft>): Promise<void> {
+    if (!this.context.source.userId) return
+    if (text === undefined ? replyTo === undefined && !files : typeof text !== 'string')
+      throw invalid('draft', 'must be an object with a text, a replyTo or files')
+    if (replyTo !== undefined && (!Number.isSafeInteger(replyTo) || replyTo < 0))
+      throw invalid('replyTo', 'must be the seq of a message')
+    const parts = { text, replyTo, files: files?.map(toOutgoingFile) }
+    await this.context.store.saveDraft(this.context.conversationId(peer), checkPeer(peer), parts)
+    this.context.changed()
+  }
+
+  async #edit(peer: Peer, change: EntryChange): Promise<void> {
+    const { store, tabs } = this.context
+    const edit = { ...change, id: generateId(), conversation: this.context.conversationId(peer) }
+    await this.context.waitFor(edit.id, async () => {
+      await store.queueEdit(edit)
+      this.context.changed()
+      tabs.request({ kind: 'list', request: { kind: 'edits' } })
+    })
+  }
+}

@@ -1,0 +1,130 @@
+// Link previews: a title, a description and a thumbnail of a page that a message links to.
+//
+// The sender asks the cluster for a preview and attaches it to the message. Readers fetch nothing, so the
+// linked site does not learn who has read the message. The limits are those of chat/src/limits.rs.
+
+import { invalid } from './errors.js'
+import { openPicture } from './files/inspect.js'
+import { limitGraphemes } from './text.js'
+
+/**
+ * The sender supplies it, so nothing proves that the page says this. Show it together with the host of
+ * `url`, and only while the message's text has that link.
+ */
+export interface LinkPreview {
+  /** Starts with `http://` or `https://`. At most 2,048 bytes. */
+  url: string
+  /** At most 512 bytes. */
+  title?: string | undefined
+  /** At most 512 bytes. */
+  description?: string | undefined
+  /** A `data:` URL of a PNG, JPEG or WebP thumbnail of at most 8 KiB. See also `previewImage`. */
+  image?: string | undefined
+}
+
+const URL_LENGTH_MAX = 2_048
+const TEXT_LENGTH_MAX = 512
+const IMAGE_BYTES_MAX = 8 << 10
+/** The longer side of a thumbnail in pixels. The first that fits `IMAGE_BYTES_MAX` is used. */
+const THUMBNAIL_SIDES = [192, 128, 64]
+const DATA_URL = /^data:(image\/(?:png|jpeg|webp));base64,([A-Za-z0-9+/]+={0,2})$/
+
+/** @internal Returns the bytes of a `data:` URL of a picture; undefined for anything else. */
+export function decodeImage(
+  image: unknown,
+): { type: string; bytes: Uint8Array<ArrayBuffer> } | undefined {
+  const [, type, base64] = (typeof image === 'string' && DATA_URL.exec(image)) || []
+  try {
+    if (type && base64)
+      return { type, bytes: Uint8Array.from(atob(base64), (char) => char.charCodeAt(0)) }
+  } catch {
+    // The padding is wrong.
+  }
+  return undefined
+}
+
+/** @internal Returns the `data:` URL of a thumbnail; undefined if it is too large, or no PNG, JPEG or WebP file. */
+export function encodeImage(bytes: Uint8Array): string | undefined {
+  if (bytes.length > IMAGE_BYTES_MAX) return undefined
+  const text = String.fromCharCode(...bytes)
+  const signatures = {
+    png: text.startsWith('\x89PNG'),
+    jpeg: text.startsWith('\xff\xd8\xff'),
+    webp: text.startsWith('RIFF') && text.startsWith('WEBP', 8),
+  }
+  const [format] = Object.entries(signatures).find(([, matches]) => matches) ?? []
+  return format && `data:image/${format};base64,${btoa(text)}`
+}
+
+/** Returns a preview's thumbnail for `openPicture`, for pages whose content security policy forbids `data:` URLs. */
+export function previewImage({ image }: LinkPreview): Blob | undefined {
+  const decoded = decodeImage(image)
+  return decoded && new Blob([decoded.bytes], { type: decoded.type })
+}
+
+/** @internal Returns a received preview without what the cluster would refuse, which it cannot check inside a ciphertext. */
+export function boundLinkPreview(preview: LinkPreview | undefined): LinkPreview | undefined {
+  const { url, title, description, image } = preview ?? {}
+  if (typeof url !== 'string' || url.length > URL_LENGTH_MAX || !/^https?:\/\//i.test(url))
+    return undefined
+  const text = (value: unknown) =>
+    (typeof value === 'string' && limitGraphemes(value.slice(0, TEXT_LENGTH_MAX))) || undefined
+  const isSmall = typeof image === 'string' && image.length <= 2 * IMAGE_BYTES_MAX
+  const decoded = isSmall ? decodeImage(image) : undefined
+  return {
+    url,
+    title: text(title),
+    description: text(description),
+    image: decoded && encodeImage(decoded.bytes),
+  }
+}
+
+/** @internal Returns a caller's preview as its recipients will read it. */
+export function checkLinkPreview(preview: LinkPreview | undefined): LinkPreview | undefined {
+  if (preview === undefined) return undefined
+  const bounded = boundLinkPreview(preview)
+  if (!bounded)
+    throw invalid('linkPreview.url', 'must be an http or https URL of at most 2,048 bytes')
+  if (preview.image && !bounded.image)
+    throw invalid(
+      'linkPreview.image',
+      'must be a data: URL of a PNG, JPEG or WebP file of at most 8 KiB',
+    )
+  return bounded
+}
+
+/**
+ * @internal Shrinks the picture of a page, which can have a megabyte, to a thumbnail. Without a canvas, as in
+ * Node.js, only a picture that is small enough already is kept.
+ */
+export async function toThumbnail(image: string | undefined): Promise<string | undefined> {
+  const decoded = decodeImage(image)
+  if (!decoded || typeof OffscreenCanvas === 'undefined' || typeof Image === 'undefined')
+    return decoded && encodeImage(decoded.bytes)
+  const picture = await openPicture(new Blob([decoded.bytes])).catch(() => undefined)
+  if (!picture) return undefined
+  try {
+    const source = Object.assign(new Image(), { src: picture.url })
+    await source.decode()
+    for (const side of THUMBNAIL_SIDES) {
+      const scale = Math.min(1, side / Math.max(picture.width, picture.height))
+      const [width = 1, height = 1] = [picture.width, picture.height].map((length) =>
+        Math.ceil(length * scale),
+      )
+      const canvas = new OffscreenCanvas(width, height)
+      const context = canvas.getContext('2d')!
+      // JPEG has no transparency, and would make a transparent background black.
+      context.fillStyle = 'white'
+      context.fillRect(0, 0, width, height)
+      context.drawImage(source, 0, 0, width, height)
+      const blob = await canvas.convertToBlob({ type: 'image/jpeg', quality: 0.7 })
+      const thumbnail = encodeImage(new Uint8Array(await blob.arrayBuffer()))
+      if (thumbnail) return thumbnail
+    }
+  } catch {
+    // The picture is damaged, and the preview goes without it.
+  } finally {
+    picture.release()
+  }
+  return undefined
+}

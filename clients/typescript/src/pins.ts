@@ -1,0 +1,33 @@
+// The observable list of a conversation's pinned messages.
+//
+// The conversation's entry has their sequence numbers. The messages come from pages of its history, like
+// those of a timeline, so that they are decrypted, kept current and available offline in the same way.
+
+import { deriveConversationId, type Peer } from './ids.js'
+import { LiveQuery } from './observable.js'
+import { isControl, relationOps, withPendingOps } from './records.js'
+import type { ViewSource } from './timeline.js'
+import type { Loadable, PinnedMessages } from './types.js'
+
+export function pinnedMessages(
+  source: ViewSource,
+  peer: Peer,
+  limit: number,
+): Loadable<PinnedMessages> {
+  const none = { messages: [], count: 0 }
+  return new LiveQuery<PinnedMessages>(source, { ...none, loading: true }, async () => {
+    const me = source.userId
+    if (!me) return { ...none, loading: false }
+    const id = deriveConversationId(me, peer)
+    const { pins, count, outbox, isCurrent, isKnown } = await source.store.pins(id, limit)
+    if (!isCurrent) source.request({ kind: 'list', request: { kind: 'entry', id } })
+    // One page at a time, since it may also have the next pinned message.
+    const missing = pins.find(({ message }) => !message)
+    if (missing) source.request({ kind: 'fetch', conversation: id, before: missing.seq + 1 })
+    const ops = [...outbox.ops, ...relationOps(outbox.messages)]
+    const messages = pins
+      .flatMap(({ message }) => (message ? withPendingOps(message, ops, me) : []))
+      .filter((message) => !message.deleted && !isControl(message))
+    return { messages, count, loading: missing !== undefined || !isKnown }
+  })
+}

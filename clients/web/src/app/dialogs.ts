@@ -1,0 +1,16 @@
+// The dialogs and menus, as one module that is fetched after the first screen (see `lazy-modules.ts`).
+
+export { default as ConversationDetails } from './details/ConversationDetails.svelte'
+export { default as EmojiPicker } from './emoji/EmojiPicker.svelte'
+export { default as BackupDialog } from './encryption/BackupDialog.svelte'
+export { default as Encryption } from './encryption/Encryption.svelte'
+export { default as JoinDialog } from './invitations/JoinDialog.svelte'
+export { default as ShortcutsDialog } from './keyboard/ShortcutsDialog.svelte'
+export { default as Switcher } from './keyboard/Switcher.svelte'
+export { default as MessageDialogs } from './message/MessageDialogs.svelte'
+export { default as MessageMenu } from './message/MessageMenu.svelte'
+export { default as PinsDialog } from './pins/PinsDialog.svelte'
+export { default as DevicesSection } from './settings/DevicesSection.svelte'
+export { default as Settings } from './settings/Settings.svelte'
+export { default as ConversationMenu } from './sidebar/ConversationMenu.svelte'
+export { default as NewConversation } from './sidebar/NewConversation.svelte'

@@ -1,0 +1,31 @@
+// The parts of the app that the first screen, which is the conversation list, does without.
+//
+// The service worker stores them after the first visit, so they also open offline.
+
+import { LazyModule } from './common/lazy-module.svelte'
+
+/** The parser of formatting and links. Until it is there, a preview shows a text as it was typed. */
+export const markup = new LazyModule(() => import('./message/markup'))
+
+export const conversationView = new LazyModule(async () => {
+  const [view] = await Promise.all([
+    import('./conversation/ConversationView.svelte'),
+    markup.load(),
+  ])
+  return view
+})
+
+/** All dialogs and menus. */
+export const dialogs = new LazyModule(() => import('./dialogs'))
+
+export const viewer = new LazyModule(() => import('./media/Viewer.svelte'))
+
+export const emojiData = new LazyModule(async () =>
+  (await import('./emoji/database')).openEmojiData(),
+)
+
+/** Fetches what nearly every visit needs, so that it is there by the time of the click. */
+export function preloadModules(): void {
+  void conversationView.load()
+  void dialogs.load()
+}
