@@ -35,12 +35,16 @@ pub(super) fn set(
             ..CommitInfo::default()
         }));
     }
-    if !pinned {
-        conversation.head.pins.remove(&seq);
-    } else if head.pins.len() < PINS_MAX || remove_invisible_pins(conversation) {
+    if pinned && head.pins.len() >= PINS_MAX {
+        let Some(oldest) = oldest_unreachable_pin(conversation) else {
+            return refused(Refusal::TooManyPins { limit: PINS_MAX as u64 });
+        };
+        conversation.head.pins.remove(&oldest);
+    }
+    if pinned {
         conversation.head.pins.insert(seq);
     } else {
-        return refused(Refusal::TooManyPins { limit: PINS_MAX as u64 });
+        conversation.head.pins.remove(&seq);
     }
     let change = append_change(conversation, id, at, by, ChangeKind::Pinned { seq, pinned });
     let digest = Digest::from_op(seq, &MessageOp::Pin(pinned));
@@ -65,14 +69,11 @@ pub(super) fn set(
     }
 }
 
-/// Removes the pins that no member can see any more, and so no member could unpin. Returns whether there
-/// were any.
+/// Returns the oldest pin if no member can see its message any more, and so no member could unpin it. Without
+/// giving way, such pins would fill the limit for good.
 ///
 /// Of a channel, only the owners, the admins and the requesting member are loaded, so only they count.
-fn remove_invisible_pins(conversation: &mut Conversation) -> bool {
-    let Conversation { head, members, .. } = conversation;
-    let first_visible = members.values().map(|member| head.visible_from(member)).min();
-    let count = head.pins.len();
-    head.pins.retain(|seq| Some(*seq) >= first_visible);
-    head.pins.len() < count
+fn oldest_unreachable_pin(Conversation { head, members, .. }: &Conversation) -> Option<Seq> {
+    let oldest = *head.pins.first()?;
+    members.values().all(|member| oldest < head.visible_from(member)).then_some(oldest)
 }

@@ -10,7 +10,8 @@ use crate::id::UserId;
 use crate::number::Seq;
 use crate::outcome::{Outcome, Refusal};
 
-/// Hides the messages up to `up_to` from `user`, and removes their mark. It never shows a message again.
+/// Hides the messages up to `up_to` from `user`, and removes their unread mark. A lower `up_to` than before
+/// shows no message again.
 pub(super) fn clear_history(
     conversation: &mut Conversation,
     user: &UserId,
@@ -26,7 +27,7 @@ pub(super) fn clear_history(
     })
 }
 
-/// Sets or removes the mark of `user`.
+/// Sets or removes the unread mark of `user`.
 pub(super) fn mark_unread(
     conversation: &mut Conversation,
     user: &UserId,
@@ -35,7 +36,7 @@ pub(super) fn mark_unread(
     apply(conversation, user, |member| member.marked_unread = marked)
 }
 
-/// Removes the mark of `user`, as part of the accepted read confirmation `applied`.
+/// Removes the unread mark of `user`, as part of the accepted read confirmation `applied`.
 pub(super) fn unmark_after_read(
     conversation: &mut Conversation,
     user: &UserId,

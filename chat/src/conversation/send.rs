@@ -197,7 +197,9 @@ fn send_first_direct(
         return refused(Refusal::NoSuchMessage);
     }
     let new = new_direct(&command.sender, receiver, at);
-    let checked = encryption::check_body(&new, &command.sender, &command.body);
+    let checked = new
+        .authorize(&command.sender, Permissions::to_send(&command.body))
+        .and_then(|_| encryption::check_body(&new, &command.sender, &command.body));
     if let Err(refusal) = checked.and_then(|()| check_grants(&command, prefetched)) {
         return refused(refusal);
     }

@@ -21,7 +21,7 @@ pub struct ConversationFilter {
     pub pinned: Option<bool>,
     /// Whether the user has archived it.
     pub archived: Option<bool>,
-    /// Whether it has unread messages.
+    /// Whether it has unread messages, or is marked as unread.
     pub unread: Option<bool>,
 }
 
@@ -29,7 +29,7 @@ impl ConversationFilter {
     fn matches(self, entry: &Conversation) -> bool {
         self.pinned.is_none_or(|pinned| pinned == entry.pinned)
             && self.archived.is_none_or(|archived| archived == entry.archived)
-            && self.unread.is_none_or(|unread| unread == (entry.unread > 0))
+            && self.unread.is_none_or(|unread| unread == (entry.unread > 0 || entry.marked_unread))
     }
 }
 
@@ -93,10 +93,11 @@ impl Client {
 
     async fn fetch_entries(&self, path: &str) -> Result<ConversationPage, RestError> {
         let mut page: ConversationPage = self.fetch_json(path).await?;
-        for entry in &mut page.conversations {
+        for entry in page.conversations.iter_mut().chain(&mut page.hidden) {
             conversation_ids::check_entry(entry, &self.user, None)?;
         }
         self.check_entries(&mut page.conversations).await;
+        self.check_entries(&mut page.hidden).await;
         Ok(page)
     }
 
@@ -106,7 +107,7 @@ impl Client {
         }
     }
 
-    /// Returns the unread messages in all conversations that are not muted, for a badge.
+    /// Returns the unread messages that each conversation's notification level counts, for a badge.
     pub async fn unread(&self) -> Result<UnreadTotal, RestError> {
         self.fetch_json("/v1/unread").await
     }

@@ -196,7 +196,14 @@ impl Client {
     /// Prepares an entry of the conversation list for the application. If it is encrypted, joins
     /// its MLS group, so that this device can read the next messages. Removes a last message that
     /// has plaintext although this device knows better: only a node can have written it.
+    /// Discards the stored messages that the user has deleted for themselves.
     pub(crate) async fn check_listed(&self, entry: &mut Conversation) {
+        if let (Some(up_to), Ok(conversation)) =
+            (entry.cleared_up_to, entry.conversation_id.0.parse())
+        {
+            // A stopped client discards them when it next fetches the entry.
+            let _ = self.commands.send(Command::DiscardCleared { conversation, up_to }).await;
+        }
         if entry.encrypted
             && let Some(to) = listed_recipient(entry.user_id.as_deref(), entry.group_id.as_deref())
         {

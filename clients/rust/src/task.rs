@@ -60,6 +60,11 @@ pub(crate) enum Command {
         conversation: ConversationId,
         number: u64,
     },
+    /// An entry of the list says that the user has deleted these messages for themselves.
+    DiscardCleared {
+        conversation: ConversationId,
+        up_to: u64,
+    },
     Watch(Vec<UserId>),
     /// Replace the access token.
     PresentToken(String),
@@ -250,6 +255,9 @@ impl ClientTask {
             }
             Command::ConfirmChanges { conversation, number } => {
                 self.core.confirm_changes(now, conversation, number);
+            }
+            Command::DiscardCleared { conversation, up_to } => {
+                self.core.discard_cleared(conversation, up_to);
             }
             Command::Watch(users) => self.core.watch_presence(users),
             Command::TokenRejected(token) => self.core.on_rest_token_rejected(&token),

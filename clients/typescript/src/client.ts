@@ -200,7 +200,10 @@ export class Client {
         this.#changeListeners.add(listener)
         return () => this.#changeListeners.delete(listener)
       },
-      request: (event) => this.#tabs.request(event),
+      request: (event) => {
+        if (event.kind === 'read') this.#removeUnreadMark(event.conversation)
+        this.#tabs.request(event)
+      },
       listThread: (conversation, seq, after) =>
         this.messages.listThread({ conversation, seq }, { after }),
       report: (error) => this.#report(error),
@@ -555,6 +558,18 @@ export class Client {
    */
   setBackground(background: boolean | undefined): void {
     this.#tabs.setBackground(background === undefined ? undefined : Boolean(background))
+  }
+
+  /** The tab that reads does this itself, so that it precedes any later `markUnread` of that tab. */
+  #removeUnreadMark(conversation: ConversationId): void {
+    this.#store.removeUnreadMark(conversation).then(
+      (wasMarked) => {
+        if (!wasMarked) return
+        this.#tabs.broadcast({ kind: 'changed', updates: [] })
+        this.#tabs.request({ kind: 'list', request: { kind: 'edits' } })
+      },
+      (error: unknown) => this.#report(error),
+    )
   }
 
   #requireUser(): string {

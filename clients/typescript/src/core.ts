@@ -84,8 +84,6 @@ export type StoreRecord =
   | { type: 'heads'; heads: (Head | ChannelHead)[]; at: number }
   | { type: 'listFlags'; conversation: ConversationId; flags: ListFlags }
   | Extract<ServerFrame, { type: 'entryChanged' }>
-  /** The user has read in a conversation, which removes their mark that it is unread. */
-  | { type: 'unmark'; conversation: ConversationId }
   | { type: 'tried'; id: string }
   | { type: 'stored'; id: string; seq: number; at: number; order: number }
   | { type: 'failed'; id: string; problem: Problem }

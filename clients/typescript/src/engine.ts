@@ -14,6 +14,7 @@ import { Keys, type NumberedRequest } from './keys/keys.js'
 import type { KeyResponse } from './keys/requests.js'
 import { EncryptedScan } from './list/encrypted-scan.js'
 import type { MergedEntry } from './list/store.js'
+import { UnansweredReads } from './list/unanswered-reads.js'
 import { ListSync } from './list/sync.js'
 import type { Network } from './network.js'
 import {
@@ -109,6 +110,7 @@ export class Engine {
   /** The code of the last failure to load the module that the application was told of. */
   #reportedFailure: string | undefined
   readonly #backup: BackupSync
+  readonly #unansweredReads = new UnansweredReads()
 
   constructor(
     private readonly session: Session,
@@ -126,6 +128,10 @@ export class Engine {
         listener.onStoreChanged(updates)
       },
       onMerged: (entries) => this.#onMerged(entries),
+      readsAnswered: async (conversation) => {
+        await this.flush()
+        await this.#unansweredReads.answered(conversation)
+      },
       onSynced: () => {
         this.#onFirstScreen()
         this.#scan.start()
@@ -336,6 +342,7 @@ export class Engine {
       if (event.kind === 'opened' || event.kind === 'closed') {
         this.#caughtUp = false
         this.#decryption.clear()
+        this.#unansweredReads.onClosed()
         this.#outboxDirty = true // Encrypted conversations catch up first.
       }
       if (
@@ -343,6 +350,8 @@ export class Engine {
         (event.kind === 'frame' && event.frame.type === 'caughtUp')
       )
         void this.#backup.runNow()
+      if (event.kind === 'frame' && event.frame.type === 'confirmed')
+        this.#unansweredReads.onAnswered(event.frame.tag)
       const read =
         event.kind === 'frame'
           ? { ...event, frame: await this.#decryption.admit(event.frame, decrypt) }
@@ -350,8 +359,6 @@ export class Engine {
       actions.push(...this.#core.handle(read, Date.now()))
     }
     const entries = await this.#encryptSends(actions, keys)
-    for (const event of events)
-      if (event.kind === 'read') entries.push({ type: 'unmark', conversation: event.conversation })
     this.#loadModuleIfDue(keys)
     const { update, requests } = await this.#finishKeys(keys)
     if (update) entries.push({ type: 'keys', update })
@@ -364,7 +371,7 @@ export class Engine {
     if (result && entries.some((entry) => entry.type !== 'resume'))
       this.listener.onStoreChanged(result.updates)
     if (result) this.#backup.wake()
-    await this.#completeReadConfirmations(actions)
+    await this.#prepareReadConfirmations(actions, events)
     if (this.#stopped) return
     this.#keyCalls.answer()
     keys.onRewritten(result?.rewritten ?? [])
@@ -454,8 +461,14 @@ export class Engine {
     return keys.hasKeys(id) && (!this.#caughtUp || this.#decryption.has(id))
   }
 
-  /** Every read confirmation passes here, after the batch's messages are stored, whatever caused it. */
-  async #completeReadConfirmations(actions: Action[]): Promise<void> {
+  /**
+   * Every read confirmation passes here, after the batch's messages are stored. A new one gets its unreadable
+   * ranges. One that repeats an earlier reading becomes a confirmation of delivery only.
+   */
+  async #prepareReadConfirmations(actions: Action[], events: CoreEvent[]): Promise<void> {
+    const justRead = new Set(
+      events.flatMap((event) => (event.kind === 'read' ? event.conversation : [])),
+    )
     for (const action of actions) {
       if (action.type !== 'sendFrame' || action.frame.type !== 'confirm' || !action.frame.read)
         continue
@@ -463,8 +476,13 @@ export class Engine {
       const row = await this.store.conversation(frame.conversation)
       // The core repeats its confirmations on each new connection. The user has read nothing then, but the
       // cluster would remove their mark that the conversation is unread, which another device may have set.
-      if (row?.markedUnread || frame.seq <= (row?.acknowledgedRead ?? 0)) frame.read = false
-      else frame.unreadable = await this.store.unreadable(frame.conversation, frame.seq, this.me)
+      const keepsMark = row?.markedUnread && !justRead.has(frame.conversation)
+      if (keepsMark || frame.seq <= (row?.acknowledgedRead ?? 0)) {
+        frame.read = false
+        continue
+      }
+      this.#unansweredReads.onSent(frame.tag, frame.conversation)
+      frame.unreadable = await this.store.unreadable(frame.conversation, frame.seq, this.me)
     }
   }
 
@@ -597,6 +615,7 @@ export class Engine {
   #disconnect(): void {
     const conn = this.#conn
     this.#conn = undefined
+    this.#unansweredReads.onClosed()
     conn?.close()
   }
 
@@ -679,7 +698,6 @@ export class Engine {
       if (entry.type === 'heads') heads.push(...entry.heads)
       else if (entry.type === 'listFlags' || entry.type === 'entryChanged')
         flagged.push(entry.conversation)
-      else if (entry.type === 'unmark') this.#list.request({ kind: 'edits' })
       else if (entry.type === 'left') this.#list.onEntryChanged(entry.conversation)
       else if (entry.type === 'read') progressed.push(entry.conversation)
       else if (entry.type === 'messages' && entry.page) progressed.push(entry.page.conversation)
@@ -787,7 +805,9 @@ function failAll(messages: OutgoingMessage[], problem: Problem): StoreRecord[] {
 
 function changesUnread(entry: StoreRecord): boolean {
   if (entry.type === 'messages') return !entry.page
-  if (entry.type === 'changes') return entry.changes.some(({ what }) => what.kind === 'deleted')
+  // An edit can add or remove mentions, which are all that counts at the level `mentions`.
+  if (entry.type === 'changes')
+    return entry.changes.some(({ what }) => what.kind === 'deleted' || what.kind === 'edited')
   return UNREAD_RECORD_TYPES.has(entry.type)
 }
 

@@ -90,7 +90,18 @@ export function checkLinkPreview(preview: LinkPreview | undefined): LinkPreview 
       'linkPreview.image',
       'must be a data: URL of a PNG, JPEG or WebP file of at most 8 KiB',
     )
-  return bounded
+  return {
+    ...bounded,
+    title: cutToBytes(bounded.title),
+    description: cutToBytes(bounded.description),
+  }
+}
+
+/** The cluster counts bytes of UTF-8, of which a character has up to four. */
+function cutToBytes(text: string | undefined): string | undefined {
+  if (!text) return undefined
+  // `encodeInto` stops before a character that does not fit.
+  return text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(TEXT_LENGTH_MAX)).read)
 }
 
 /**

@@ -758,6 +758,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
   const { capabilities, managed, tags, avatar, otherMembers } = listed
   const settings = { capabilities, managed, tags, avatar, otherMembers }
+  // A user who leaves a channel and joins it again gets back the history that they had deleted.
+  const isRestored = listed.kind === 'channel' && (listed.clearedUpTo ?? 0) < (old.clearedUpTo ?? 0)
   return {
     ...withKind({ ...old, ...settings }, listed.kind, listed.posting),
     ...(capabilities && { canPost: capabilities.includes('post') }),
@@ -770,7 +772,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     muted: listed.muted,
     mentionsOnly: listed.mentionsOnly,
     markedUnread: listed.markedUnread,
-    clearedUpTo: listed.clearedUpTo ?? old.clearedUpTo,
+    clearedUpTo: isRestored ? listed.clearedUpTo : (listed.clearedUpTo ?? old.clearedUpTo),
     hidden: listed.last < old.last ? old.hidden : listed.hidden,
     pins: listed.pins,
     left: false,
@@ -796,7 +798,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     readByAll: Math.max(old.readByAll, listed.readByAll),
     unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
     acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, listed.read),
-    first: Math.max(old.first, listed.first),
+    first: isRestored ? listed.first : Math.max(old.first, listed.first),
   }
 }
 

@@ -612,6 +612,17 @@ export class Store {
   queueEdit(edit: EntryEdit): Promise<void> {
     return this.#run('durable', (tx) => queueEdit(tx, edit))
   }
+  /**
+   * Queues the removal of the mark that a conversation is unread, and returns whether it had one. That needs
+   * a request of its own, because reading what was read before sends no confirmation.
+   */
+  removeUnreadMark(conversation: ConversationId): Promise<boolean> {
+    return this.#run('write', async (tx) => {
+      if (!(await tx.conversations.get(conversation))?.markedUnread) return false
+      await queueEdit(tx, { id: generateId(), conversation, kind: 'markedUnread', value: false })
+      return true
+    })
+  }
   entryEdits(): Promise<EntryEdit[]> {
     return this.#run('read', readEdits)
   }
@@ -884,14 +895,6 @@ async function applyRecord(
     case 'listFlags':
     case 'entryChanged':
       return applyEntryFrame(tx, entry)
-    case 'unmark':
-      if (!(await tx.conversations.get(entry.conversation))?.markedUnread) return
-      return queueEdit(tx, {
-        id: generateId(),
-        conversation: entry.conversation,
-        kind: 'markedUnread',
-        value: false,
-      })
     case 'stored':
       return applyStored(tx, entry, me, rewritten)
     case 'tried':
@@ -930,9 +933,12 @@ async function applyEntryFrame(
   if (!row) return
   if (entry.type === 'listFlags') row = { ...row, ...entry.flags }
   else {
-    const { markedUnread, clearedUpTo = -1 } = entry
-    if (clearedUpTo > (row.clearedUpTo ?? -1)) await deleteUpTo(tx, row.id, clearedUpTo)
-    if (clearedUpTo >= (row.clearedUpTo ?? 0)) row = withCleared(row, clearedUpTo)
+    const { markedUnread, clearedUpTo } = entry
+    if (clearedUpTo !== undefined && clearedUpTo >= (row.clearedUpTo ?? 0)) {
+      if (clearedUpTo !== row.clearedUpTo) await deleteUpTo(tx, row.id, clearedUpTo)
+      // Also for a known deletion: removing the mark hides again a conversation that only the mark kept in the list.
+      row = withCleared(row, clearedUpTo)
+    }
     row = { ...row, markedUnread }
   }
   await tx.conversations.put(await withQueuedEdits(tx, row))

@@ -66,7 +66,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
   /** Until the conversation's entry has arrived, a device does not know what the user has read. */
   let isPositionKnown = false
   let isEntryCurrent = false
-  /** A mark that another device sets later must stay, although this timeline is still on a screen. */
+  /** Opening a conversation that is marked as unread clears the mark. A mark that is set while it is open stays. */
   let wasSeenUnmarked = false
   /** Whether the window moves to the read position: `always` until the caller moves it, then only while it follows new messages. */
   let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
@@ -287,6 +287,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
       const me = source.userId
       const { conversation } = getSnapshot()
       if (me && isPositionKnown) position.markSeen(conversation, stored, me, first, last)
+      // Reading the same position again moves nothing, and clears the mark.
       if (!conversation.markedUnread) wasSeenUnmarked ||= isEntryCurrent
       else if (!wasSeenUnmarked)
         source.request({ kind: 'read', conversation: conversation.id, seq: conversation.read })

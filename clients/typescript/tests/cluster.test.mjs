@@ -512,7 +512,8 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
 
   for (const mode of ['plain', 'encrypted']) {
     test(`levels, marks, pins and deleting reach the other device of a user: ${mode}`, async () => {
-      const [writer, reader] = [`${mode}-writer`, `${mode}-reader`]
+      const writer = `${mode}-writer`
+      const reader = `${mode}-reader`
       const ida = await connect(writer)
       const storage = memoryStorage()
       let phone = await connect(reader, { storage })
@@ -566,8 +567,15 @@ describe('the package in Node.js', { timeout: 4 * TIMEOUT_MS }, () => {
         [first.text],
       )
 
+      // The node holds a confirmation back for a moment, and the mark must not overtake it.
       laptop.inbox.markRead(last)
-      await both('it is read', (row) => row.unread === 0 && row.acknowledgedRead === last.seq)
+      await laptop.inbox.markUnread(team)
+      await both(
+        'it is read and marked',
+        (row) => row.acknowledgedRead === last.seq && row.markedUnread,
+      )
+      laptop.inbox.markRead(last)
+      await both('it is read', (row) => row.unread === 0 && !row.markedUnread)
       // The call is queued in the storage, and outlives the client that made it.
       await phone.close()
       phone = await createClient({ url: `https://127.0.0.1:${PORT_BASE + 9}`, storage })

@@ -49,7 +49,10 @@ export function testProducts({ launch, open, screenshot }) {
     assert.doesNotMatch(await ann.getByRole('menu').innerText(), /Delete|Forward|thread/)
     await ann.keyboard.press('Escape')
     await button(ann, 'Conversation details').click()
-    assert.doesNotMatch(await ann.getByRole('dialog').innerText(), /Leave|Rename|Delete|Disappear/)
+    assert.doesNotMatch(
+      await ann.getByRole('dialog').innerText(),
+      /Leave|Rename|Delete(?! for me)|Disappear/,
+    )
     await button(ann, /^Block/).click()
     await button(ann.getByRole('dialog').last(), /^Block/).click()
     await button(ann.getByRole('dialog'), /^Unblock/).waitFor()
@@ -155,7 +158,7 @@ export function testProducts({ launch, open, screenshot }) {
     await until('the code is copied', async () => (await clipboard()).startsWith('// Numbers need'))
     await screenshot(page, 'assistant')
     await button(answers.last(), /^Actions/).click()
-    await button(page, 'Copy the answer').click()
+    await page.getByRole('menuitem', { name: 'Copy the answer' }).click()
     await until('the answer is copied', async () => (await clipboard()).startsWith('## Sorting'))
     await page.close()
   })

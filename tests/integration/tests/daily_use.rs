@@ -142,6 +142,10 @@ async fn badge_follows_the_level_whether_an_entry_is_live_or_dormant() {
         json!({ "kind": "channel", "groupId": "open", "posting": "members", "members": ["ben"] });
     team.ann.ok("POST /v1/groups", open).await;
     assert_eq!(team.ben.refusal_code("POST /v1/messages", loud).await, "not_allowed");
+    // The message that would start a direct conversation is checked like any later one.
+    let first =
+        json!({ "receiverId": "ann", "messageId": "d", "messageText": "@all", "mentionAll": true });
+    assert_eq!(team.ben.refusal_code("POST /v1/messages", first).await, "not_allowed");
 }
 
 #[cluster_test]

@@ -4,7 +4,7 @@ use proto::frame::ServerFrame;
 use proto::frames::{self, sent};
 
 /// No conversation counts this far. Anything up to it can be incremented, and stored in SQLite.
-const COUNTER_MAX: u64 = 1 << 62;
+pub(super) const COUNTER_MAX: u64 = 1 << 62;
 /// The same for the number of a message's edits, which has 32 bits.
 const EDIT_COUNTER_MAX: u32 = 1 << 16;
 
@@ -30,6 +30,7 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
         }
         ServerFrame::Heads(frame) => frame.heads.iter().map(|head| head.last_seq).max(),
         ServerFrame::Changes(frame) => frame.changes.iter().map(|it| it.number.max(it.after)).max(),
+        ServerFrame::EntryChanged(changed) => changed.cleared_up_to,
         ServerFrame::ChangesConfirmed(confirmed) => Some(confirmed.change),
         ServerFrame::Confirmed(confirmed) => Some(confirmed.delivered.max(confirmed.read)),
         ServerFrame::Status(status) => Some(status.delivered.max(status.read)),
@@ -44,7 +45,6 @@ pub(crate) fn has_valid_counters(frame: &ServerFrame) -> bool {
         | ServerFrame::Resume(_)
         | ServerFrame::Left(_)
         | ServerFrame::ListChanged(_)
-        | ServerFrame::EntryChanged(_)
         | ServerFrame::Nodes(_)
         | ServerFrame::Partial(_)
         | ServerFrame::NewGroup(_) => None,

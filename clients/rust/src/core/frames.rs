@@ -153,7 +153,10 @@ impl Core {
             }
             ServerFrame::ChannelHeads(frame) => self.on_channel_heads(frame.heads),
             ServerFrame::Heads(frame) => self.on_backlog_heads(frame.heads),
-            ServerFrame::EntryChanged(changed) => self.on_list_changed(&changed.conversation),
+            ServerFrame::EntryChanged(changed) => {
+                self.record_expired(&changed.conversation, changed.cleared_up_to.unwrap_or(0));
+                self.on_list_changed(&changed.conversation);
+            }
             ServerFrame::ListChanged(changed) => self.on_list_changed(&changed.conversation),
             ServerFrame::Status(status) => self.delivery.on_status(&status, &mut self.incoming),
             // The user has read a conversation on another device.

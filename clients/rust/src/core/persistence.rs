@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chat::{ConversationId, Seq};
 
+use super::frame_limits::COUNTER_MAX;
 use super::limits::CONFIRM_INTERVAL;
 use super::{Action, AddressSource, Core};
 use crate::ClientEvent;
@@ -179,7 +180,12 @@ impl Core {
         !self.persistence.invalidated.is_empty() || !self.history_check.is_verified()
     }
 
-    /// Records that the messages up to `up_to` have expired.
+    /// Discards the messages up to `up_to`, which the user has deleted for themselves on another device.
+    pub(crate) fn discard_cleared(&mut self, conversation: ConversationId, up_to: u64) {
+        self.record_expired(conversation.as_bytes(), up_to.min(COUNTER_MAX));
+    }
+
+    /// Records that the cluster no longer shows this user the messages up to `up_to`.
     pub(super) fn record_expired(&mut self, conversation: &[u8], up_to: u64) {
         if up_to == 0 {
             return;

@@ -76,7 +76,7 @@ export class Inbox {
 
   /** Marks a message and all before it as read, and removes the mark of `markUnread`. */
   markRead({ conversation, seq }: MessageRef): void {
-    this.context.tabs.request({ kind: 'read', conversation, seq })
+    this.context.source.request({ kind: 'read', conversation, seq })
   }
 
   /**
@@ -185,10 +185,11 @@ export class Inbox {
     }
   }
 
-  /** Stores those parts of a draft that are given, on this device. Sending a message outside a thread clears it. */
+  /** Stores those parts of a draft that are given, on this device; `replyTo: 0` and `files: []` clear theirs. Sending a message outside a thread clears it. */
   async saveDraft(peer: Peer, { text, replyTo, files }: Partial<Draft>): Promise<void> {
     if (!this.context.source.userId) return
-    if (text === undefined ? replyTo === undefined && !files : typeof text !== 'string')
+    const isEmpty = text === undefined && replyTo === undefined && !files
+    if (isEmpty || (text !== undefined && typeof text !== 'string'))
       throw invalid('draft', 'must be an object with a text, a replyTo or files')
     if (replyTo !== undefined && (!Number.isSafeInteger(replyTo) || replyTo < 0))
       throw invalid('replyTo', 'must be the seq of a message')

@@ -17,7 +17,7 @@ export type EntryChange =
   /** Deletes the messages up to the sequence number `value`. */
   | { kind: 'cleared'; value: number }
 
-/** `id` names the call that waits for the cluster's response. */
+/** A change in the queue. `id` identifies the promise to settle when the cluster answers. */
 export type EntryEdit = EntryChange & { id: string; conversation: ConversationId }
 
 const FLAG_PATHS = { pinned: 'pin', archived: 'archive', markedUnread: 'unread' }
@@ -43,7 +43,7 @@ export async function readEdits(tx: Tables): Promise<EntryEdit[]> {
   return (await tx.meta.get('entryEdits')) ?? []
 }
 
-/** Applies the edits that the cluster has yet to store to a conversation that it has described. */
+/** Applies the queued edits again to a conversation whose fields have just come from the cluster. */
 export async function withQueuedEdits(tx: Tables, row: Conversation): Promise<Conversation> {
   const edits = await readEdits(tx)
   return edits.filter(({ conversation }) => conversation === row.id).reduce(withEdit, row)
@@ -72,7 +72,7 @@ export async function completeEdit(tx: Tables, id: string, problem?: Problem): P
   tx.updates.push({ type: 'settled', event: { id, problem, isOperation: true } })
 }
 
-/** Deletes the messages up to `seq` from this device and from the key backup, and the lines between them. */
+/** Deletes the messages up to `seq` from this device and from the key backup, and the notices of changes to the group among them. */
 export async function deleteUpTo(tx: Tables, id: ConversationId, seq: number): Promise<void> {
   await expireBefore(tx, id, seq + 1)
   await tx.changes.forEach(between(id, 0, Infinity), async ({ after, number }) => {

@@ -11,7 +11,7 @@ import { needsRole, type Conversation } from '../records.js'
 import type { ListResponse, RestClient } from '../rest.js'
 import type { Store, StoreUpdate } from '../store.js'
 import type { ConversationFilter } from '../types.js'
-import { toRequest } from './edits.js'
+import { toRequest, type EntryEdit } from './edits.js'
 import { filterQuery } from './keys.js'
 import { cursorOf, isCurrent, isLoaded, LIST_PAGE_SIZE, type ListState } from './state.js'
 import type { ListContext, MergedEntry } from './store.js'
@@ -70,6 +70,8 @@ export interface ListListener {
   isConnected(): boolean
   onStoreChanged(updates: StoreUpdate[]): void
   onMerged(entries: MergedEntry[]): void
+  /** Resolves when the node has answered every read confirmation of a conversation that is under way. */
+  readsAnswered(conversation: ConversationId): Promise<void>
   /** The device has caught up with the list. */
   onSynced(): void
 }
@@ -269,7 +271,7 @@ export class ListSync {
   async #sendEdits(isStale: () => boolean): Promise<void> {
     for (const edit of await this.store.entryEdits()) {
       if (isStale()) return
-      const problem = await this.rest.call(...toRequest(edit)).then(
+      const problem = await this.#sendEdit(edit).then(
         () => undefined,
         (error: unknown) => {
           if (error instanceof SynodError && isRefusal(error)) return error.problem
@@ -278,10 +280,25 @@ export class ListSync {
       )
       const updates = await this.store.completeEdit(edit.id, problem)
       this.#isUnreadStale = true
-      // The entry undoes an edit that was refused.
+      // The fetched entry undoes a refused edit, except that deleted messages do not come back.
       if (problem) this.fetchEntry(edit.conversation, 'changed')
       this.listener.onStoreChanged(updates)
     }
+  }
+
+  async #sendEdit(edit: EntryEdit): Promise<void> {
+    if (edit.kind === 'markedUnread' && edit.value) await this.#finishReading(edit.conversation)
+    await this.rest.call(...toRequest(edit))
+  }
+
+  /** Has the cluster store what the user has read, since a confirmation that followed a mark would remove it. */
+  async #finishReading(id: ConversationId): Promise<void> {
+    await this.listener.readsAnswered(id)
+    const row = await this.store.conversation(id)
+    // This is what the user read offline. The confirmation of an encrypted conversation must name what was
+    // unreadable, so that one waits until the user reads there again.
+    if (row && !row.encrypted && row.read > (row.acknowledgedRead ?? 0))
+      await this.rest.call('PUT', `/v1/conversations/${id}/read`, { sequence: row.read })
   }
 
   async #catchUp(task: Task, old: ListState, isStale: () => boolean): Promise<void> {

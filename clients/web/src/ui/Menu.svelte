@@ -5,14 +5,17 @@
   export interface MenuItem {
     label: string
     icon?: Name
-    /** A character that stands in place of the icon and the label. */
-    emoji?: string
     /** It destroys something. */
     isDangerous?: boolean
-    /** Makes it an item that is on or off. */
-    isChecked?: boolean
     /** Runs after the menu has closed. */
     run(): void
+  }
+
+  /** A round button in the row at the top of a menu. It shows its `icon` or its `emoji`, and not its label. */
+  export interface MenuShortcut extends MenuItem {
+    emoji?: string
+    /** Makes it a button that is on or off. */
+    isChecked?: boolean
   }
 </script>
 
@@ -25,8 +28,7 @@
     anchor: Anchor
     label: string
     part: string
-    /** Round buttons without text, in a row above the other items. */
-    shortcuts?: MenuItem[]
+    shortcuts?: MenuShortcut[]
     items: MenuItem[]
     close: () => void
   }

@@ -30,7 +30,7 @@
   const padding = 8
   let dialog: HTMLDialogElement
   /** The press that opened the popup also ends on the backdrop, and must not close it. */
-  let isPressOutside = false
+  let pressStartedOnBackdrop = false
 
   /** Closes the popup and restores the focus at once, so that the caller can move it elsewhere. */
   export function dismiss() {
@@ -38,10 +38,10 @@
     close()
   }
 
-  function onRelease(event: MouseEvent) {
+  function onBackdropClick(event: MouseEvent) {
     if (event.target !== dialog) return
     event.preventDefault()
-    if (isPressOutside) dismiss()
+    if (pressStartedOnBackdrop) dismiss()
   }
 
   onMount(() => {
@@ -72,7 +72,6 @@
   })
 </script>
 
-<!-- svelte-ignore a11y_click_events_have_key_events, a11y_no_noninteractive_element_interactions (Escape closes it too) -->
 <dialog
   bind:this={dialog}
   {part}
@@ -82,9 +81,9 @@
     event.preventDefault()
     dismiss()
   }}
-  onpointerdown={({ target }) => (isPressOutside = target === dialog)}
-  onclick={onRelease}
-  oncontextmenu={onRelease}
+  onpointerdown={({ target }) => (pressStartedOnBackdrop = target === dialog)}
+  onclick={onBackdropClick}
+  oncontextmenu={onBackdropClick}
 >
   <div>{@render children()}</div>
 </dialog>

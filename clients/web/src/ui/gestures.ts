@@ -20,7 +20,7 @@ const isWithin = (event: Event, selector: string) =>
   event.composedPath().some((target) => target instanceof Element && target.matches(selector))
 
 /**
- * Calls `open` on a right click, a long press, or the keyboard's menu key. It returns false if there is no menu.
+ * Calls `open` on a right click, a long press, or the keyboard's menu key. `open` returns false if there is no menu.
  * Selected text, and elements that match `except`, keep the browser's own menu.
  */
 export function onContextMenu(
@@ -30,7 +30,7 @@ export function onContextMenu(
   return (element) => {
     let press: { x: number; y: number; timer: ReturnType<typeof setTimeout> } | undefined
     /** The finger that is down, or was last lifted, has opened the menu. */
-    let hasOpened = false
+    let wasOpenedByTouch = false
     const cancel = () => {
       clearTimeout(press?.timer)
       press = undefined
@@ -40,20 +40,23 @@ export function onContextMenu(
         const hasSelection =
           !press && getSelection()?.containsNode(element, true) && String(getSelection()) !== ''
         // Android reports a long press as this event too.
-        if (hasOpened) return event.preventDefault()
+        if (wasOpenedByTouch) return event.preventDefault()
         if (hasSelection || isWithin(event, except)) return
         const isTouch = press !== undefined
         cancel()
         if (!open({ x: event.clientX, y: event.clientY })) return
-        hasOpened = isTouch
+        wasOpenedByTouch = isTouch
         event.preventDefault()
       }),
       on(element, 'pointerdown', (event) => {
         cancel()
-        hasOpened = false
+        wasOpenedByTouch = false
         if (event.pointerType === 'mouse' || !event.isPrimary || isWithin(event, except)) return
         const point = { x: event.clientX, y: event.clientY }
-        press = { ...point, timer: setTimeout(() => (hasOpened = open(point)), LONG_PRESS_MS) }
+        press = {
+          ...point,
+          timer: setTimeout(() => (wasOpenedByTouch = open(point)), LONG_PRESS_MS),
+        }
       }),
       on(element, 'pointermove', ({ clientX, clientY }) => {
         if (press && Math.hypot(clientX - press.x, clientY - press.y) > PRESS_TOLERANCE_PX) cancel()
@@ -62,8 +65,8 @@ export function onContextMenu(
       on(element, 'pointercancel', cancel),
       // Lifting the finger must not click what is below it, which is now the menu.
       on(element, 'touchend', (event) => {
-        if (hasOpened && event.cancelable) event.preventDefault()
-        hasOpened = false
+        if (wasOpenedByTouch && event.cancelable) event.preventDefault()
+        wasOpenedByTouch = false
       }),
     ]
     return () => {

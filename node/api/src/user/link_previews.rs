@@ -66,7 +66,12 @@ pub(crate) async fn create(
         let reason = format!("must have at most {PREVIEW_URL_BYTES_MAX} bytes");
         return Err(invalid_field("url", reason).into());
     }
-    let url = Url::parse(&request.url).map_err(|error| invalid_field("url", error))?;
+    let url = Url::parse(&request.url).map_err(|error| {
+        invalid_field(
+            "url",
+            format!("must be a whole address, such as https://example.org/ ({error})"),
+        )
+    })?;
     state.limits.charge_link_preview(Instant::now(), &caller.user).map_err(Problem::from)?;
     let _permit = state.link_previews.fetches.try_acquire(&caller.user)?;
     let preview = state.link_previews.fetch_preview(url).await?;

@@ -52,6 +52,20 @@ fn after_a_head(store: &mut MemoryStore) -> (Harness, ConnectionId) {
 }
 
 #[test]
+fn messages_that_the_user_deleted_elsewhere_leave_the_store_and_are_no_longer_skipped() {
+    let mut store = MemoryStore::new();
+    let (mut harness, conn) = after_a_head(&mut store);
+    let conversation = Bytes::copy_from_slice(with_bob().as_bytes());
+    let changed =
+        frames::EntryChanged { conversation, marked_unread: false, cleared_up_to: Some(5) };
+    harness.receive(conn, ServerFrame::EntryChanged(changed));
+    store.commit(&harness.core.take_records().0, CommitMode::Durable).expect("committed");
+    let stored = store.history(with_bob(), None, 10).expect("readable").messages;
+    assert!(stored.iter().all(|message| message.seq > 5), "{stored:?}");
+    assert_eq!(confirm(&mut harness, conn, 6, false), [(6, false)]);
+}
+
+#[test]
 fn marking_as_read_confirms_across_skipped_messages() {
     let (mut harness, conn) = after_a_head(&mut MemoryStore::new());
     assert_eq!(confirm(&mut harness, conn, 6, true), [(6, true)]);

@@ -8,6 +8,7 @@
     canRecordVoice,
     SynodError,
     type Conversation,
+    type Draft,
     type FileToSend,
     type Message,
   } from '@synod/sdk'
@@ -69,10 +70,10 @@
   const replyTo = $derived(replying?.seq ?? restoredReplyTo)
   /** The files that the stored draft has; undefined until they have been read. */
   let savedFiles = $state.raw<FileToSend[]>()
-  /** A restored draft, which has ids, until the user changes it. Members and names may load later. */
+  /** The restored text, with its mentions as user ids, until the user changes it. Members and names may load later. */
   let restored = $state(untrack(() => text))
-  /** The draft, saved while a message is being edited. */
-  let savedDraft: string | undefined
+  /** The text that was set aside while a message is being edited. */
+  let draftBeforeEdit: string | undefined
   const files = untrack(() => new SelectedFiles(chat.client, () => conversation.encrypted === true))
   const names = untrack(() => new MentionNames(chat.people))
   let isRecording = $state(false)
@@ -85,8 +86,11 @@
   let emojiAnchor = $state<HTMLElement>()
   let voiceNote = $state.raw<FileToSend>()
   const caret = new Caret(() => area)
-  let picker = $state<HTMLInputElement>()!
+  let fileInput = $state<HTMLInputElement>()!
   let savedReplyTo = untrack(() => replyTo)
+  let savedText = untrack(() => text)
+  /** Set while the draft's files are being read. */
+  let restoring: Promise<void> | undefined
   let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(
     text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX,
@@ -105,12 +109,12 @@
 
   $effect(() => {
     if (editing) {
-      savedDraft ??= untrack(() => names.toIds(text))
+      draftBeforeEdit ??= untrack(() => names.toIds(text))
       const message = editing
       text = untrack(() => names.toNames(message.text, message.mentions))
-    } else if (savedDraft !== undefined) {
-      text = restored = savedDraft
-      savedDraft = undefined
+    } else if (draftBeforeEdit !== undefined) {
+      text = restored = draftBeforeEdit
+      draftBeforeEdit = undefined
     }
   })
   $effect(() => {
@@ -123,6 +127,14 @@
     restoredReplyTo = 0
   })
 
+  // The text of a message that is gone must not stay on the screen.
+  $effect(() => {
+    const isGone = ({ seq }: Message) =>
+      seq < conversation.first || messages.some((other) => other.seq === seq && other.deleted)
+    if (replying && isGone(replying)) replying = undefined
+    if (editing && isGone(editing)) editing = undefined
+  })
+
   $effect(() => {
     if (replyTo !== savedReplyTo || (savedFiles && files.items !== savedFiles)) untrack(saveDraft)
   })
@@ -130,11 +142,13 @@
   onMount(() => {
     if (matchMedia('(hover: hover)').matches && chat.host.mayTakeFocus())
       area.focus({ preventScroll: true })
-    void restoreFiles()
+    restoring = restoreFiles().finally(() => (restoring = undefined))
     return () => {
       // A note that was neither sent nor discarded stays with the draft.
       if (voiceNote) files.items = [...files.items, voiceNote]
       if (saveTimer || voiceNote) saveDraft()
+      // Large pictures take a moment to prepare, and the user may already be elsewhere.
+      if (files.isPreparing) void files.prepared().then(saveFiles)
     }
   })
 
@@ -152,16 +166,26 @@
     clearTimeout(saveTimer)
     saveTimer = undefined
     savedReplyTo = replyTo
-    const draft = { text: savedDraft ?? names.toIds(text), replyTo }
-    const hasNewFiles = savedFiles !== undefined && files.items !== savedFiles
-    if (hasNewFiles) savedFiles = files.items
-    if (threadKey) chat.current.threadDrafts.set(threadKey, { ...draft, files: files.items })
-    else
-      chat.client.inbox
-        .saveDraft(peer, hasNewFiles ? { ...draft, files: files.items } : draft)
-        .catch(() => {
-          // The storage is full or closed. Sending reports that.
-        })
+    const draft = { text: draftBeforeEdit ?? names.toIds(text), replyTo }
+    if (threadKey) {
+      chat.current.threadDrafts.set(threadKey, { ...draft, files: files.items })
+      return
+    }
+    // Another tab may have stored a text meanwhile, which only a change in this one replaces.
+    store(draft.text === savedText ? { replyTo } : draft)
+    savedText = draft.text
+    if (savedFiles !== undefined && files.items !== savedFiles) saveFiles()
+  }
+  function saveFiles() {
+    savedFiles = files.items
+    if (!threadKey) return store({ files: files.items })
+    const draft = chat.current.threadDrafts.get(threadKey) ?? { text: '', replyTo: 0 }
+    chat.current.threadDrafts.set(threadKey, { ...draft, files: files.items })
+  }
+  function store(parts: Partial<Draft>) {
+    chat.client.inbox.saveDraft(peer, parts).catch(() => {
+      // The storage is full or closed. Sending reports that.
+    })
   }
 
   function onInput() {
@@ -173,7 +197,7 @@
   /** A reply joins the thread of the message that it answers, or starts one there. */
   function threadOf(repliedTo: Message | undefined) {
     if (!chat.access.shows('thread')) return undefined
-    return thread ?? repliedTo?.thread ?? repliedTo?.seq
+    return thread ?? repliedTo?.thread ?? (replyTo || undefined)
   }
   function stopTyping() {
     chat.client.setTyping(peer, false)
@@ -181,6 +205,7 @@
 
   async function send(event?: Event) {
     event?.preventDefault()
+    if (restoring) await restoring
     // The user should see why a file was refused before the rest is sent.
     if (files.isPreparing && !editing && !(await files.prepared())) return
     if (empty || tooLong) return
@@ -201,6 +226,7 @@
     cancel()
     // Sending clears a conversation's draft only outside a thread.
     if (!edited && options.thread) saveDraft()
+    else if (!edited) savedText = ''
     stopTyping()
     try {
       if (edited) return await saveEdit(edited, body)
@@ -235,9 +261,13 @@
       ? chat.client.messages.update(message, { text: body, mentions })
       : chat.client.messages.edit(message, body)
   }
+  /** Ends an edit, which brings back the draft with its quote, or else removes the quote. */
   function cancel() {
-    replying = editing = undefined
-    restoredReplyTo = 0
+    if (!editing) {
+      replying = undefined
+      restoredReplyTo = 0
+    }
+    editing = undefined
   }
 
   const handleSuggestionKey = (event: KeyboardEvent) =>
@@ -340,17 +370,17 @@
         type="file"
         multiple
         hidden
-        bind:this={picker}
+        bind:this={fileInput}
         onchange={() => {
-          files.add([...(picker.files ?? [])])
-          picker.value = ''
+          files.add([...(fileInput.files ?? [])])
+          fileInput.value = ''
           focus()
         }}
       />
       <button
         type="button"
         class="icon"
-        onclick={() => picker.click()}
+        onclick={() => fileInput.click()}
         aria-label={t('composer.addFiles')}
         disabled={editing !== undefined}
       >

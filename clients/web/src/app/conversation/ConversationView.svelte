@@ -60,7 +60,6 @@
     composer?.focus()
   }
   function edit(message: Message) {
-    replying = undefined
     editing = message
     composer?.focus()
   }

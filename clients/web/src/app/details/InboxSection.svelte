@@ -10,11 +10,12 @@
   const levelGroup = $props.id()
   const { inbox } = $derived(chat.client)
   const { peer } = $derived(conversation)
-  /** The store has each choice a moment after the click, and the controls must not jump back meanwhile. */
+  /** It is a string, so that `chosen` is reset only when one of these values changes, and not by every new message. */
   const stored = $derived.by(() => {
     const { pinned = false, archived = false } = conversation
     return JSON.stringify({ level: notificationLevel(conversation), pinned, archived })
   })
+  /** What the controls show. The store has a choice a moment after the click, and they must not jump back meanwhile. */
   let chosen: { level: ReturnType<typeof notificationLevel>; pinned: boolean; archived: boolean } =
     $derived(JSON.parse(stored))
   /** Nobody is mentioned in a direct conversation. */
@@ -30,6 +31,7 @@
     chosen = { ...chosen, ...choice }
     problem = ''
     problem = await chat.notices.attempt(call)
+    if (problem) chosen = JSON.parse(stored)
   }
 </script>
 

@@ -16,8 +16,8 @@
   }
   const { chat, area, text, caret }: Props = $props()
   const OPTIONS_MAX = 5
-  /** The colon starts a word, so `10:30` and `https://` are left alone. So are emoticons such as `:-D`. */
-  const SHORTCODE = /(?<![\w:/]):([a-z][a-z0-9_]{1,40}|[+-]1)(:?)$/
+  /** The colon starts a word, so `10:30` and the parts of an address are left alone. So are emoticons such as `:-D`. */
+  const SHORTCODE = /(?<!\w|[:/]|[/?=]\S*):([a-z][a-z0-9_]{1,40}|[+-]1)(:?)$/
   let list: Suggestions<Emoji>
   let options = $state.raw<Emoji[]>([])
   const before = $derived(text.slice(0, caret ?? 0))

@@ -45,6 +45,7 @@
       getViewportSizeFn: () => ({ x: stage.clientWidth, y: stage.clientHeight }),
       showHideAnimationType: 'none',
       bgOpacity: 0,
+      padding: { top: 0, right: 0, bottom: 8, left: 0 },
       tapAction: false,
       wheelToZoom: true,
       secondaryZoomLevel: ({ fit }) => Math.max(1, 2 * fit),

@@ -60,16 +60,17 @@
     item.kind !== 'waiting' && chat.current.streamed.includes(answerKey(item.message)),
   )
   /**
-   * A reply does not quote the message directly above it, unless it starts a thread there. A partial does
+   * A quote is left out where it says nothing: in the panel of a thread if it is of the root, and outside threads if
+   * it is of the message directly above. The latter also keeps a streamed answer still. A partial does
    * not say what it answers, so a quote would push a streamed answer down at the moment when it ends.
    */
   const quotedSeq = $derived.by(() => {
     if (!finished || deleted) return 0
     const { replyTo, thread } = finished
-    const isAbove = thread
+    const isRedundant = thread
       ? inThread && replyTo === thread
       : replyTo + 1 === (stored?.seq ?? conversation.last + 1)
-    return isAbove ? 0 : replyTo
+    return isRedundant ? 0 : replyTo
   })
   const hasAvatar = $derived(!own && conversation.peer.kind === 'group')
   const isPinned = $derived(

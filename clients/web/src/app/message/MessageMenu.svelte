@@ -1,7 +1,7 @@
 <!-- The floating menu of a message: a row of reactions, and its actions. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
-  import Menu, { type MenuItem } from '../../ui/Menu.svelte'
+  import Menu, { type MenuItem, type MenuShortcut } from '../../ui/Menu.svelte'
   import type { Chat } from '../chat.svelte'
   import { MentionNames } from '../composer/mention-names'
   import { t } from '../i18n'
@@ -21,7 +21,7 @@
   const offered = $derived(offeredActions(chat, conversation, message))
   const close = () => (chat.current.menu = undefined)
 
-  const shortcuts = $derived.by((): MenuItem[] => {
+  const shortcuts = $derived.by((): MenuShortcut[] => {
     if (!offered?.react) return []
     const target = message
     const { anchor } = request

@@ -8,7 +8,9 @@ import { LinkifyIt } from 'linkify-it'
 const linkify = new LinkifyIt()
 /** The start of a word that may be an address. A bare domain is none, since `main.rs` and `setup.py` would be too. */
 const ADDRESS_START =
-  /(?<![\p{sc=Latin}\p{N}@./:+%-]|[A-Za-z0-9]_)(?:www\.(?=[^\s.])|[A-Za-z0-9][\w.+%-]{0,63}@(?=[^\s@]))/giu
+  /(?<![\p{sc=Latin}\p{N}@./:+%-]|[A-Za-z0-9][_'])(?:www\.(?=[^\s.])|[A-Za-z0-9][\w.+'-]{0,63}@(?=[^\s@]))/giu
+/** A whole e-mail address. It has no `?`, `&` or `%`, with which a `mailto:` link could set a message's headers. */
+const EMAIL_ADDRESS = /^[\w.+'-]+@[^@?&%#/]+\.\p{L}{2,}$/u
 /** Where an address ends is searched no further than this. */
 const ADDRESS_LENGTH_MAX = 2_048
 
@@ -26,11 +28,10 @@ export function addressStarts(text: string): number[] {
 /** Returns the address without a scheme that `text` starts with, if it has a valid host. */
 export function leadingAddress(text: string): Address | undefined {
   const word = leadingLink(text.slice(0, ADDRESS_LENGTH_MAX))
-  const isWeb = /^www\.[^@/]*(\/|$)/i.test(word)
+  const isWeb = /^www\.[^@/?#]*([/?#]|$)/i.test(word)
   const scheme = isWeb ? 'https://' : 'mailto:'
   const found = linkify.matchAtStart(scheme + word)?.raw.slice(scheme.length)
-  if (!found || !(isWeb ? /^www\.[^./]+\.\p{L}{2}/iu : /@.+\.\p{L}{2,}$/u).test(found))
-    return undefined
+  if (!found || !(isWeb ? /^www\.[^./]+\.\p{L}{2}/iu : EMAIL_ADDRESS).test(found)) return undefined
   const address = isWeb ? word : found
   return URL.canParse(scheme + address) ? { text: address, href: scheme + address } : undefined
 }

@@ -14,7 +14,7 @@
     close: () => void
   }
   const { chat, conversation, anchor, close }: Props = $props()
-  /** The menu closes before its item runs, so the request is kept until the item has had its turn. */
+  /** `Menu` closes before it runs an item. Our own `close` waits for an effect, so that Delete can still open its dialog. */
   let step = $state<'menu' | 'closed' | 'delete'>('menu')
 
   const items = $derived.by((): MenuItem[] => {

@@ -48,7 +48,6 @@
     composer?.focus()
   }
   function edit(message: Message) {
-    replying = undefined
     editing = message
     composer?.focus()
   }
@@ -65,7 +64,8 @@
   }
   /** Escape first cancels a reply or an edit. */
   function dismiss() {
-    if (replying || editing) replying = editing = undefined
+    if (editing) editing = undefined
+    else if (replying) replying = undefined
     else void close()
   }
 

@@ -111,6 +111,7 @@ scenario(
 
     await thumbnail.press('Enter')
     const viewer = page.getByRole('dialog', { name: 'Picture viewer' })
+    await viewer.getByRole('img', { name: 'tall.jpg' }).waitFor()
     for (const [key, name] of [
       ['ArrowRight', 'panorama.jpg'],
       ['ArrowRight', 'dot.png'],
