@@ -1,5 +1,6 @@
 //! Generates the client and server of the peer service. Its messages are types of `proto`.
 
+#[cfg(feature = "server")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../proto/schema");
     let files = protox::compile(["peer_service.proto"], ["../proto/schema"])?;
@@ -9,3 +10,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .compile_fds(files)?;
     Ok(())
 }
+
+#[cfg(not(feature = "server"))]
+fn main() {}

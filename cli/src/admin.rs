@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use api_types::cluster::{PlanStep, ShardMove};
 use clap::Args;
-use client::AdminClient;
 use common::address::Address;
 use common::args::{CONNECTION_HEADING, ClusterArgs};
 use common::context::{self, read_token};
@@ -14,6 +13,7 @@ use common::output::{join_ids, print_table};
 use common::{outln, row};
 use serde::Serialize;
 use serde_json::{Value, json};
+use synod_client::AdminClient;
 
 /// Connection, authentication and output options of the commands that use the cluster API.
 #[derive(Debug, Clone, Args)]

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use client::{AdminClient, RestError};
 use common::address::{self, Address};
 use common::context;
 use common::exit::{Exit, Failure};
@@ -16,6 +15,7 @@ use common::operations::{
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use synod_client::{AdminClient, RestError};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -45,7 +45,7 @@ impl NodeClients {
         let ca_pem = target.ca_pem()?;
         let token = operator_token(admin)?;
         // Report an unusable CA certificate now, instead of as a failure of every node.
-        client::Config::new(Vec::new(), ca_pem.clone()).tls()?;
+        synod_client::Config::new(Vec::new(), ca_pem.clone()).tls()?;
         let known = target.nodes.into_iter().collect();
         let clients = BTreeMap::new();
         // After all nodes have changed address, an operator can pass one `--addr` together with the

@@ -1,4 +1,4 @@
-//! The commands that chat as a user, on top of `client::Client`.
+//! The commands that chat as a user, on top of `synod_client::Client`.
 //!
 //! `login` saves a device's session, and `session` connects with it for the other commands. `chat`
 //! is the interactive client; `send`, `history`, `search` and `tail` suit scripts.

@@ -7,8 +7,8 @@
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, eventually, stderr};
-use client::Config;
 use serde_json::Value;
+use synod_client::Config;
 
 /// Stops these nodes gracefully and restarts them together on new ports. The nodes send their
 /// clients the other nodes' current addresses.

@@ -8,8 +8,8 @@ use crate::incidents::build_clock_library;
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, eventually, stderr, stdout};
-use client::Config;
 use serde_json::Value;
+use synod_client::Config;
 
 /// The `daysLeft` of a newly issued certificate.
 const NEW_CERT_DAYS_LEFT: i64 = 89;

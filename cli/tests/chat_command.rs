@@ -12,14 +12,14 @@ use std::{
 };
 
 use chat::{Body, ConversationId, EncryptedPayload, Epoch, GroupId, Handshake, MlsContent, Seq};
-use client::{
-    Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient, RequestError, SendError,
-};
 use rustix::{
     pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt},
     termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
 };
 use serde_json::Value;
+use synod_client::{
+    Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient, RequestError, SendError,
+};
 
 use crate::{
     api::start_default_cluster,

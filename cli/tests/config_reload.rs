@@ -6,8 +6,8 @@
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, eventually, stderr, stdout};
 use chat::UserId;
-use client::{Config, register};
 use serde_json::{Value, json};
+use synod_client::{Config, register};
 
 const PASSWORD: &str = "correct horse battery";
 

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use client::Config;
+use synod_client::Config;
 
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::TestCluster;

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use client::{Client, Config, Recipient};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as P256, EcdsaKeyPair, KeyPair as _};
 use serde_json::json;
+use synod_client::{Client, Config, Recipient};
 use tests::{ExternalClient, MockReply, MockServer, PASSWORD, RestClient};
 use tokio::time::timeout;
 

@@ -13,10 +13,10 @@ use crate::load::BackgroundLoad;
 use crate::node_clients::{TestCluster, post_signed};
 use crate::synod::{TestHome, eventually, stdout};
 use bytes::Bytes;
-use client::Config;
 use proto::keys::{self, Key};
 use serde_json::Value;
 use store::tables::{Batch, KeyRange, Tables};
+use synod_client::Config;
 
 /// The pause after triggering a comparison. A comparison takes about three seconds and the leader
 /// may change, so the test triggers it repeatedly.

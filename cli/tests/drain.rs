@@ -9,7 +9,7 @@ use crate::api::readyz;
 use crate::load::{BackgroundLoad, Receivers, assert_history};
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, block_on, eventually, fetch_status, stderr};
-use client::Config;
+use synod_client::Config;
 use transport::{ClientTls, http};
 
 /// How long a service manager waits before it kills the process.

@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use chat::{Body, Chain, Salt, Seq};
-use client::{Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient};
 use serde_json::{Value, json};
+use synod_client::{Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient};
 use tests::{PASSWORD, RestClient};
 
 use crate::load::{login, register, user};

@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::{Client, Config, Recipient};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
+use synod_client::{Client, Config, Recipient};
 use tests::http::{HttpResponse, read_status};
 use tests::{PASSWORD, RestClient, with_timeout};
 use tokio::io::AsyncWriteExt as _;
@@ -69,7 +69,7 @@ fn survives_idle_connections(cluster: &TestCluster<'_>) {
             "{port} leaves the reserve alone"
         );
         // With the default timeout, because the client must not wait for the idle connections.
-        let session = runtime.block_on(client::login(&config, &bob, PASSWORD, "test"));
+        let session = runtime.block_on(synod_client::login(&config, &bob, PASSWORD, "test"));
         session.expect("a new client gets in");
         (0..40).for_each(|_| send("x".repeat(60 << 10)));
     }

@@ -6,8 +6,8 @@
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, eventually, stderr, stdout};
-use client::Config;
 use serde_json::Value;
+use synod_client::Config;
 
 fn list_nodes(cluster: &TestCluster<'_>) -> Vec<Value> {
     let nodes = cluster.get(&["nodes"]);

@@ -12,8 +12,8 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
-use client::RestError;
 use serde_json::{Value, json};
+use synod_client::RestError;
 
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, eventually, stderr, stdout};

@@ -6,9 +6,9 @@
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, chown_unprivileged, paths_with_other_owner, stderr, stdout};
-use client::{Client, Config, Recipient};
 use serde_json::Value;
 use std::path::PathBuf;
+use synod_client::{Client, Config, Recipient};
 
 #[test]
 fn survivor_recovers_with_all_its_data_and_new_nodes_join() {

@@ -6,9 +6,9 @@ mod merge;
 
 use api_types::cluster::ShardInfo;
 use chat::GroupId;
-use client::store::SqliteStore;
-use client::{Client, ClientEvent, Config, EncryptionStatus, Inbox, Recipient};
 use serde_json::Value;
+use synod_client::store::SqliteStore;
+use synod_client::{Client, ClientEvent, Config, EncryptionStatus, Inbox, Recipient};
 pub(crate) use tests::name_in;
 use tests::{PASSWORD, RestClient, wait_until, with_timeout};
 

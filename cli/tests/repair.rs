@@ -10,8 +10,8 @@ use crate::api::metrics;
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, eventually, stdout};
-use client::Config;
 use harness::Polling;
+use synod_client::Config;
 
 /// Overwrites every file of at least `bytes_min` bytes below `dir`.
 fn corrupt_files(dir: &Path, bytes_min: usize) {

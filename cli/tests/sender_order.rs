@@ -5,9 +5,9 @@
 use std::collections::VecDeque;
 
 use chat::{Fingerprint, MessageId};
-use client::{Client, Config, Credentials, Recipient};
 use proto::frame::{ClientFrame, ServerFrame, VERSION, decode_server_frame, encode_client_frame};
 use proto::frames::{self, sent};
+use synod_client::{Client, Config, Credentials, Recipient};
 use transport::FramedConnection;
 
 use crate::load::{SentMessages, login, read_history, register, user};

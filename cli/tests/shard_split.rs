@@ -8,8 +8,8 @@ use crate::load::{
 };
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, eventually, stderr, stdout};
-use client::{Client, Config, Recipient};
 use serde_json::Value;
+use synod_client::{Client, Config, Recipient};
 
 /// Returns each shard's id, first slot and exclusive end slot.
 fn slot_ranges(cluster: &TestCluster<'_>) -> Vec<(u64, u64, u64)> {

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use chat::{Seq, UserId};
-use client::{Client, Config, Consistency, HistoryQuery, Inbox, Recipient, Transport};
 use futures::future::join_all;
 use serde_json::json;
+use synod_client::{Client, Config, Consistency, HistoryQuery, Inbox, Recipient, Transport};
 use tests::{ExternalClient, PASSWORD, RestClient};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};

@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use api_types::cluster::ShardInfo;
-use client::{AdminClient, Config};
 use harness::load::{BackgroundLoad, assert_history, slot_of};
 use harness::{Cluster, Home, Polling, TestNode, eventually};
 use serde_json::Value;
+use synod_client::{AdminClient, Config};
 
 const NODES: usize = 3;
 

@@ -7,8 +7,8 @@ use crate::load::{login, register, user};
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, eventually, stdout};
 use chat::{CanonicalId, Seq};
-use client::{Client, ClientEvent, Config, Recipient};
 use serde_json::Value;
+use synod_client::{Client, ClientEvent, Config, Recipient};
 
 const PASSWORD: &str = "correct horse battery";
 const MESSAGE_TEXT: &str = "nobody else's business";

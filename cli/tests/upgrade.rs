@@ -17,9 +17,9 @@ use crate::node_clients::{Release, TestCluster, TestNode};
 use crate::remote_shards::wait_until_balanced;
 use crate::synod::{TestHome, block_on, eventually, stderr};
 use api_types::cluster::ShardInfo;
-use client::Config;
 use harness::ports;
 use serde_json::{Value, json};
+use synod_client::Config;
 use tests::{RestClient, name_in};
 
 /// The exit code of a node that is too old for its cluster, and of a rejected command.

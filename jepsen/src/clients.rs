@@ -26,9 +26,9 @@ use std::time::Duration;
 
 use chat::UserId;
 use checkers::{OpKind, OpTransport, OpValue};
-use client::{Config, Credentials, RestError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
+use synod_client::{Config, Credentials, RestError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -193,14 +193,14 @@ async fn sign_in_all(
 async fn sign_in(config: &Config, user: UserId) -> Result<Credentials, String> {
     let mut last_error = String::new();
     for _ in 0..TRIES_MAX {
-        let registered = client::register(config, &user, PASSWORD).await;
+        let registered = synod_client::register(config, &user, PASSWORD).await;
         // 409 means that the user exists already, from an attempt whose response was lost or from
         // an earlier run with the same seed.
         if !matches!(registered, Ok(()) | Err(RestError::Refused { status: 409, .. })) {
             sleep(RETRY_INTERVAL).await;
             continue;
         }
-        match client::login(config, &user, PASSWORD, "black box").await {
+        match synod_client::login(config, &user, PASSWORD, "black box").await {
             Ok(credentials) => return Ok(credentials),
             Err(error) => last_error = error.to_string(),
         }

@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::UserId;
-use client::{Config, Transport};
 use harness::load::{BackgroundLoad, Pace, compare_history, user};
 use local_cluster::LocalCluster;
 use network::LifecycleNetwork;
+use synod_client::{Config, Transport};
 
 use crate::latency::percentile;
 

@@ -386,6 +386,7 @@ impl Drop for PermitInner {
 /// Returns the key under which per-address limits count `address`: the /64 prefix for IPv6, and the
 /// plain IPv4 address for IPv4 and IPv4-mapped addresses.
 #[must_use]
+#[cfg_attr(not(feature = "server"), expect(unreachable_pub, reason = "the listener exports it"))]
 pub fn address_bucket(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

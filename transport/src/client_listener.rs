@@ -44,14 +44,14 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::handshake_limiter::HandshakeLimiter;
 pub use self::memory::{MemoryListener, serve_in_memory};
-pub use self::meter::{ConnectionMeter, ConnectionMeters};
+pub use self::meter::ConnectionMeters;
 pub use self::proxy::{InvalidRange, TrustedProxies};
 pub use self::request_id::with_request_id;
 pub use self::requests::{ANONYMOUS_BODY_BYTES_MAX, REQUEST_BODY_BYTES_MAX};
 pub use self::responses::BODY_CHUNK_BYTES_MAX;
 pub use self::small_server::serve_small_requests;
-pub(crate) use self::udp::{bind as quic_socket, transport_config as quic_transport};
 pub use crate::admission::address_bucket;
+pub use crate::connection::ConnectionMeter;
 use crate::{
     BrowserIdentity, CloseReason, FramedConnection, ServerIdentity, TlsError,
     admission::{Admission, ConnectionPermit},
@@ -264,7 +264,7 @@ async fn bind(
     loop {
         let listener = tcp::bind(address).await?;
         let bound = tcp::local_address(&listener, address)?;
-        match udp::bind(bound) {
+        match crate::connection::quic::settings::bind(bound) {
             Ok(socket) => return Ok((listener, socket)),
             Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => attempt += 1,
             Err(source) => {

@@ -7,6 +7,7 @@
 //! Frame contents, authentication and reconnecting are left to the caller.
 
 mod memory;
+mod meter;
 pub(crate) mod quic;
 pub(crate) mod stop;
 pub(crate) mod websocket;
@@ -23,6 +24,7 @@ use self::stop::StopSignal;
 use crate::{Certainty, ConnectionPermit, Retry};
 
 pub use memory::memory_connection;
+pub use meter::ConnectionMeter;
 
 /// Maximum frame size in either direction. A message text is at most 64 KiB, but a page of history
 /// or a batch of deliveries must fit too.
@@ -34,6 +36,9 @@ pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Silence ends a client's connection to a node. A node waits six times as long for a client, which
 /// may be suspended, be changing networks, or have its pings queued behind a large message.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Takes the place of [`KEEPALIVE_TIMEOUT`] with [`KeepAlive::Slow`]. A node then pings every 40 s,
+/// which is within the 60 s after which reverse proxies close an idle connection by default.
+pub const SLOW_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(100);
 /// How many further timeouts a server waits for a silent client: 30 s in all by default, in which
 /// the largest frame arrives at 22 kbit/s.
 pub(crate) const SERVER_GRACE_TIMEOUTS: u32 = 5;
@@ -51,6 +56,25 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const WRITE_BATCH_BYTES: usize = 64 << 10;
 /// Time allowed to deliver the last frames and the close reason.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How soon the two ends of an idle WebSocket notice that the other is gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeepAlive {
+    /// Within [`KEEPALIVE_TIMEOUT`], at the cost of a ping every 2 s.
+    Fast,
+    /// Within [`SLOW_KEEPALIVE_TIMEOUT`]. It lets the radio of a phone sleep between pings.
+    Slow,
+}
+
+impl KeepAlive {
+    /// Returns the timeout, given the one of [`KeepAlive::Fast`].
+    pub(crate) fn timeout(self, fast: Duration) -> Duration {
+        match self {
+            KeepAlive::Fast => fast,
+            KeepAlive::Slow => SLOW_KEEPALIVE_TIMEOUT,
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConnectionTimeouts {
@@ -295,7 +319,7 @@ pub struct FramedConnection {
     /// The memory of the connection's buffers. A server moves it to the client's account.
     pub memory: crate::ClientMemory,
     /// The meter of the HTTP/2 connection that carries this one, if any.
-    pub http_meter: Option<std::sync::Arc<dyn crate::client_listener::ConnectionMeter>>,
+    pub http_meter: Option<std::sync::Arc<dyn ConnectionMeter>>,
 }
 
 /// The receiving half of a [`FramedConnection`].

@@ -11,7 +11,12 @@ mod websocket;
 
 use std::time::Duration;
 
-pub use self::{error::DialError, quic::quic, web_transport::web_transport, websocket::websocket};
+pub use self::{
+    error::DialError,
+    quic::quic,
+    web_transport::web_transport,
+    websocket::{websocket, websocket_with_keepalive},
+};
 
 pub(crate) use self::{quic::QuicEndpoints, tcp::connect, websocket::bearer_header};
 

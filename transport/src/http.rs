@@ -104,6 +104,13 @@ impl Client {
         &self.inner.tls
     }
 
+    /// Stops reusing the TCP connections and UDP sockets that are open now, as is needed after the
+    /// device has changed networks. Requests in flight continue.
+    pub fn forget_sockets(&self) {
+        self.inner.pools.lock().clear();
+        self.inner.tls.inner.endpoints.clear();
+    }
+
     /// Sends one request and reads the whole response. The timeout applies to the response head,
     /// and again to each part of the body. A large request gets extra time.
     ///
@@ -120,11 +127,34 @@ impl Client {
         bearer: Option<&str>,
         json: Option<Bytes>,
     ) -> Result<Response, DialError> {
+        self.request_with_headers(method, address, path, bearer, &[], json).await
+    }
+
+    /// Like [`Client::request`], with further headers as `(name, value)`. They may give `body`
+    /// another `content-type` than JSON.
+    ///
+    /// # Errors
+    /// As for [`Client::request`].
+    pub async fn request_with_headers(
+        &self,
+        method: Method,
+        address: SocketAddr,
+        path: &str,
+        bearer: Option<&str>,
+        headers: &[(&str, String)],
+        body: Option<Bytes>,
+    ) -> Result<Response, DialError> {
         let mut request = self.request_builder(method.clone(), address, path, bearer)?;
+        for (name, value) in headers {
+            request = request.header(*name, value);
+        }
         let mut head_timeout = self.inner.timeout;
-        if let Some(json) = json {
-            head_timeout += Duration::from_millis(json.len() as u64 / UPLOAD_BYTES_PER_MS_MIN);
-            request = request.header(CONTENT_TYPE, "application/json").body(json);
+        if let Some(body) = body {
+            head_timeout += Duration::from_millis(body.len() as u64 / UPLOAD_BYTES_PER_MS_MIN);
+            if headers.iter().all(|(name, _)| CONTENT_TYPE != *name) {
+                request = request.header(CONTENT_TYPE, "application/json");
+            }
+            request = request.body(body);
         }
         // The server may have just closed a pooled connection, so a safe method is retried once.
         // For other methods the caller must learn that the request may have taken effect, which the
@@ -187,7 +217,7 @@ impl Client {
             Err(_) => format!("https://{name}:{}{path}", address.port()),
         };
         let pool = self.pool(address, name).map_err(|error| dial_error(address, error))?;
-        let builder = pool.request(method, url).header(HOST, address.to_string());
+        let builder = pool.request(method, url).header(HOST, self.inner.tls.host_header(address));
         let Some(token) = bearer else { return Ok(builder) };
         let builder = builder.header(AUTHORIZATION, bearer_header(token)?);
         Ok(self.device.iter().fold(builder, |builder, id| builder.header("synod-device", id)))

@@ -16,6 +16,8 @@
 //!    authenticated it (`memory_budget`).
 //!
 //! [`dial`] and [`http`] are the client's side of the same connections.
+//! They are all that a client needs. The listener and everything below come with the feature
+//! `server`.
 //!
 //! # Peers
 //!
@@ -34,38 +36,55 @@
 //! the connection with a typed error and never panics. No other product crate depends directly on a
 //! TLS stack, a QUIC stack or an HTTP server; some use axum's router and types.
 
+// Both sides share the code of a connection, whose limits only a listener sets.
+#![cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node accepts connections"))]
+
 mod admission;
+#[cfg(feature = "server")]
 pub mod ca;
+#[cfg(feature = "server")]
 pub mod client_listener;
 pub mod connection;
 pub mod dial;
 pub mod error;
+#[cfg(feature = "server")]
 mod expiry;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(feature = "server")]
 mod happy_eyeballs;
 pub mod http;
 mod memory_budget;
+#[cfg(feature = "server")]
 pub mod outgoing;
+#[cfg(feature = "server")]
 pub mod peer;
+#[cfg(feature = "server")]
 mod public_certificates;
 mod reqwest_support;
 pub mod tls;
 mod token_bucket;
+#[cfg(feature = "server")]
 pub mod web_transport_cert;
 
 pub use admission::ConnectionPermit;
+#[cfg(feature = "server")]
 pub use client_listener::ConnectionHandler;
 pub use connection::{
-    CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection, TransportError,
+    CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection, KeepAlive, TransportError,
     TransportKind, memory_connection,
 };
 pub use dial::DialError;
 pub use error::{Certainty, Retry};
+#[cfg(feature = "server")]
 pub use expiry::{expires_at_ms, validity_periods};
 pub use memory_budget::{ClientMemory, MemoryReservation};
+#[cfg(feature = "server")]
 pub use public_certificates::PublicCertificates;
-pub use tls::{ClientTls, ServerIdentity, TlsError};
+#[cfg(feature = "server")]
+pub use tls::ServerIdentity;
+pub use tls::{ClientTls, TlsError};
 pub use token_bucket::TokenBucket;
+#[cfg(feature = "server")]
 pub use web_transport_cert::BrowserIdentity;

@@ -3,22 +3,27 @@
 //! The provider is always passed explicitly, because the rustls default depends on which crates are
 //! in the build. The peer transport has its own configuration for mutual TLS.
 
+mod pinned;
+#[cfg(feature = "server")]
+mod server;
+
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use parking_lot::RwLock;
 use rustls::{
     RootCertStore,
+    client::danger::ServerCertVerifier,
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{ClientHello, ResolvesServerCert},
-    sign::CertifiedKey,
+    pki_types::{CertificateDer, pem::PemObject},
 };
 
-use crate::{
-    dial::QuicEndpoints,
-    public_certificates::{ALPN_ACME, PublicCertificates},
-    web_transport_cert::{BrowserIdentity, CertificateHash, CertificateHashVerifier},
-};
+pub use self::pinned::CertificateHash;
+use self::pinned::CertificateHashVerifier;
+#[cfg(feature = "server")]
+pub use self::server::ServerIdentity;
+#[cfg(feature = "server")]
+pub(crate) use self::{pinned::certificate_hash, server::load_certified_key};
+use crate::dial::QuicEndpoints;
 
 /// ALPN of the native protocol over QUIC.
 pub const ALPN_SYNOD: &[u8] = b"synod/1";
@@ -41,113 +46,6 @@ pub enum TlsError {
     /// rustls rejected the certificate or key.
     #[error("invalid TLS certificate or key: {0}")]
     Rustls(#[from] rustls::Error),
-}
-
-/// The certificate chain and key that a listener presents.
-///
-/// Clones share state: [`ServerIdentity::replace`] applies to new handshakes on all of them.
-/// Established connections are not affected.
-#[derive(Debug, Clone)]
-pub struct ServerIdentity {
-    resolver: Arc<CertificateResolver>,
-}
-
-/// Selects a public certificate by server name, falling back to the node's own.
-#[derive(Debug)]
-struct CertificateResolver {
-    own: RwLock<Arc<CertifiedKey>>,
-    public: RwLock<PublicCertificates>,
-}
-
-impl ResolvesServerCert for CertificateResolver {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let public_certificate = self.public.read().resolve(&hello);
-        public_certificate.unwrap_or_else(|| Some(self.own.read().clone()))
-    }
-}
-
-impl ServerIdentity {
-    /// Parses a certificate chain (leaf first) and its private key (PKCS#8, SEC1 or PKCS#1) from
-    /// PEM.
-    ///
-    /// # Errors
-    /// [`TlsError::Pem`] if either cannot be parsed, and [`TlsError::Rustls`] if they do not match.
-    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let resolver = CertificateResolver {
-            own: RwLock::new(load_certified_key(chain, key)?),
-            public: RwLock::default(),
-        };
-        Ok(Self { resolver: Arc::new(resolver) })
-    }
-
-    /// Replaces the chain and key for new handshakes.
-    ///
-    /// # Errors
-    /// As for [`ServerIdentity::from_pem`]. The current certificate stays in use.
-    pub fn replace(&self, chain: &[u8], key: &[u8]) -> Result<(), TlsError> {
-        *self.resolver.own.write() = load_certified_key(chain, key)?;
-        Ok(())
-    }
-
-    /// Replaces the certificates served to clients that connect by a public name.
-    pub fn set_public_certificates(&self, certificates: PublicCertificates) {
-        *self.resolver.public.write() = certificates;
-    }
-
-    /// Returns the configuration for TCP: HTTP/2, HTTP/1.1 and ACME validation.
-    pub(crate) fn tcp_config(&self) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-        Ok(Arc::new(server_config(self.resolver.clone(), &[ALPN_H2, ALPN_HTTP11, ALPN_ACME])?))
-    }
-
-    /// Returns the configuration for QUIC. The native protocol uses this identity, and HTTP/3 uses
-    /// `browser_identity`. 0-RTT data is disabled because it can be replayed.
-    pub(crate) fn quic_config(
-        &self,
-        browser_identity: &BrowserIdentity,
-    ) -> Result<rustls::ServerConfig, TlsError> {
-        let resolver = AlpnResolver {
-            fallback: self.resolver.clone(),
-            browser_identity: browser_identity.clone(),
-        };
-        server_config(Arc::new(resolver), &[ALPN_SYNOD, ALPN_H3])
-    }
-}
-
-fn server_config(
-    resolver: Arc<dyn ResolvesServerCert>,
-    protocols: &[&[u8]],
-) -> Result<rustls::ServerConfig, TlsError> {
-    let mut config = rustls::ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_no_client_auth()
-        .with_cert_resolver(resolver);
-    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    Ok(config)
-}
-
-/// Selects the certificate by ALPN. A client that offers both protocols gets the native one and its
-/// certificate.
-#[derive(Debug)]
-struct AlpnResolver {
-    fallback: Arc<CertificateResolver>,
-    browser_identity: BrowserIdentity,
-}
-
-impl ResolvesServerCert for AlpnResolver {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let offers = |protocol| hello.alpn().is_some_and(|mut all| all.any(|one| one == protocol));
-        if offers(ALPN_H3) && !offers(ALPN_SYNOD) {
-            return Some(self.browser_identity.current_key());
-        }
-        self.fallback.resolve(hello)
-    }
-}
-
-pub(crate) fn load_certified_key(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = parse_certificates(chain, "a certificate chain")?;
-    let key = PrivateKeyDer::from_pem_slice(key)
-        .map_err(|error| TlsError::Pem { what: "a private key", detail: error.to_string() })?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider())?))
 }
 
 /// A client's TLS configuration, which trusts exactly one set of CAs. Cheap to clone; clones share
@@ -182,14 +80,34 @@ impl ClientTls {
             roots.add(certificate)?;
         }
         let roots = Arc::new(roots);
+        Ok(Self::new(client_config(&roots, ALPN_HTTP11)?, client_config(&roots, ALPN_SYNOD)?))
+    }
+
+    /// Creates a configuration that trusts the CAs of the operating system. On Linux, the variables
+    /// `SSL_CERT_FILE` and `SSL_CERT_DIR` can name others.
+    ///
+    /// # Errors
+    /// [`TlsError::Rustls`] if the system has none. That is always so on Android, where only Java
+    /// code can read them.
+    pub fn from_system() -> Result<Self, TlsError> {
+        if cfg!(target_os = "android") {
+            let detail = "on Android, the application must supply the CA certificates";
+            return Err(rustls::Error::General(detail.to_owned()).into());
+        }
+        let verifier = Arc::new(rustls_platform_verifier::Verifier::new(provider())?);
+        let tcp = config_with_verifier(verifier.clone(), ALPN_HTTP11)?;
+        Ok(Self::new(tcp, config_with_verifier(verifier, ALPN_SYNOD)?))
+    }
+
+    fn new(tcp: Arc<rustls::ClientConfig>, quic: Arc<rustls::ClientConfig>) -> Self {
         let inner = ClientTlsInner {
-            tcp: client_config(&roots, ALPN_HTTP11)?,
-            quic: client_config(&roots, ALPN_SYNOD)?,
+            tcp,
+            quic,
             endpoints: QuicEndpoints::default(),
             hosts: BTreeMap::new(),
             resolved_hosts: RwLock::default(),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Self { inner: Arc::new(inner) }
     }
 
     /// Returns a configuration with the same CAs for servers that were resolved from host names. A
@@ -208,6 +126,16 @@ impl ClientTls {
     /// Applies to all clones.
     pub fn set_resolved_hosts(&self, hosts: BTreeMap<SocketAddr, String>) {
         *self.inner.resolved_hosts.write() = hosts;
+    }
+
+    /// Returns the `Host` header for the server at `address`. A reverse proxy routes by it.
+    pub(crate) fn host_header(&self, address: SocketAddr) -> String {
+        let name = self.server_name(address);
+        if name.parse::<std::net::IpAddr>().is_ok() {
+            address.to_string()
+        } else {
+            format!("{name}:{}", address.port())
+        }
     }
 
     /// Returns the name that the certificate of the server at `address` must be valid for.
@@ -235,12 +163,19 @@ pub(crate) fn client_config(
 pub(crate) fn browser_config(
     hashes: &[CertificateHash],
 ) -> Result<Arc<rustls::ClientConfig>, TlsError> {
+    config_with_verifier(Arc::new(CertificateHashVerifier::new(hashes)), ALPN_H3)
+}
+
+fn config_with_verifier(
+    verifier: Arc<dyn ServerCertVerifier>,
+    alpn: &[u8],
+) -> Result<Arc<rustls::ClientConfig>, TlsError> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(CertificateHashVerifier::new(hashes)))
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
-    config.alpn_protocols = vec![ALPN_H3.to_vec()];
+    config.alpn_protocols = vec![alpn.to_vec()];
     Ok(Arc::new(config))
 }
 

@@ -12,16 +12,12 @@ use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256,
 };
-use ring::digest::{SHA256, digest};
-use rustls::{
-    DigitallySignedStruct, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
-    sign::CertifiedKey,
-};
+use rustls::{pki_types::PrivatePkcs8KeyDer, sign::CertifiedKey};
 
-use crate::{ca::CaError, tls::provider};
+use crate::{
+    ca::CaError,
+    tls::{CertificateHash, certificate_hash, provider},
+};
 
 /// How long each certificate is presented. A page that also knows the next hash can reconnect for
 /// at least this long.
@@ -32,9 +28,6 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const VALIDITY_MAX: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 const _: () =
     assert!(ROTATION_PERIOD.as_secs() + 2 * CLOCK_SKEW_MAX.as_secs() < VALIDITY_MAX.as_secs());
-
-/// SHA-256 of a certificate (DER).
-pub type CertificateHash = [u8; 32];
 
 /// A node's current and next WebTransport certificates. Clones share them.
 #[derive(Debug, Clone)]
@@ -122,63 +115,6 @@ impl SelfSignedCertificate {
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).expect("days")
-}
-
-fn certificate_hash(certificate: &CertificateDer<'_>) -> CertificateHash {
-    digest(&SHA256, certificate).as_ref().try_into().expect("SHA-256 has 32 bytes")
-}
-
-/// Accepts server certificates by hash, like a browser's `serverCertificateHashes`. Names and
-/// issuers are ignored.
-#[derive(Debug)]
-pub(crate) struct CertificateHashVerifier {
-    hashes: Vec<CertificateHash>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl CertificateHashVerifier {
-    pub(crate) fn new(hashes: &[CertificateHash]) -> Self {
-        let algorithms = provider().signature_verification_algorithms;
-        Self { hashes: hashes.to_vec(), algorithms }
-    }
-}
-
-impl ServerCertVerifier for CertificateHashVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.hashes.contains(&certificate_hash(certificate)) {
-            return Ok(ServerCertVerified::assertion());
-        }
-        Err(rustls::CertificateError::UnknownIssuer.into())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]

@@ -12,10 +12,11 @@ use crate::tree::SourceTree;
 /// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
 /// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
-const LAYERS: [(&str, i8); 37] = [
+const LAYERS: [(&str, i8); 38] = [
     ("planted", -1),
     ("checkers", 0),
     ("test-macros", 0),
+    ("no-openapi", 0),
     ("chat", 0),
     ("cluster-config", 0),
     ("store", 0),
@@ -25,7 +26,7 @@ const LAYERS: [(&str, i8); 37] = [
     ("transport", 2),
     ("e2ee", 3),
     ("e2ee-wasm", 4),
-    ("client", 10),
+    ("synod-client", 10),
     ("runtime", 3),
     ("shard", 4),
     ("auth", 5),
@@ -61,7 +62,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 14] = [
     ("openraft", &["raft"]),
     ("lsm-tree", &["store"]),
     ("sled", &["store"]),
-    ("rusqlite", &["client"]),
+    ("rusqlite", &["synod-client"]),
     ("quinn", &["transport"]),
     ("web-transport", &["transport"]),
     ("tonic", &["transport"]),
@@ -101,8 +102,9 @@ fn check_manifest(crate_dir: &str, text: &str) -> Vec<Finding> {
     let Ok(manifest) = text.parse::<Table>() else {
         return vec![Finding::new(&path, 0, "is not valid TOML")];
     };
-    // A package with a workspace of its own is not part of this build.
-    if manifest.contains_key("workspace") {
+    // A package with a workspace of its own is not part of this build, and neither is a member of
+    // that of the bindings.
+    if manifest.contains_key("workspace") || crate_dir.starts_with("clients/ffi/") {
         return Vec::new();
     }
     let package =
@@ -219,9 +221,12 @@ mod tests {
     #[test]
     fn upward_or_sideways_dependency_is_reported_in_every_section() {
         for section in SECTIONS.into_iter().chain(["target.'cfg(unix)'.dependencies"]) {
-            for (package, other) in
-                [("chat", "proto"), ("raft", "transport"), ("node", "client"), ("raft", "synod")]
-            {
+            for (package, other) in [
+                ("chat", "proto"),
+                ("raft", "transport"),
+                ("node", "synod-client"),
+                ("raft", "synod"),
+            ] {
                 let found = findings(package, &format!("[{section}]\n{other}.workspace = true\n"));
                 assert!(!found.is_empty(), "{package} to {other} in {section}");
                 assert_eq!(found[0].line, 4, "{found:?}");
@@ -244,9 +249,9 @@ mod tests {
         assert_eq!(found("node", "openraft.workspace = true"), 1);
         assert_eq!(found("node", "openraft-multi.workspace = true"), 1);
         assert_eq!(found("node", "log = { workspace = true, package = \"sled\" }"), 1);
-        assert_eq!(found("client", "tokio-tungstenite.workspace = true"), 1);
+        assert_eq!(found("synod-client", "tokio-tungstenite.workspace = true"), 1);
         assert_eq!(found("api", "axum.workspace = true"), 0);
-        assert_eq!(found("client", "axum.workspace = true"), 1);
+        assert_eq!(found("synod-client", "axum.workspace = true"), 1);
     }
 
     #[test]

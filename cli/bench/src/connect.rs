@@ -52,7 +52,7 @@ pub(crate) async fn connect(args: BenchConnectArgs) -> CommandResult {
         .map(|account| ClientSlot { account, targets: Vec::new(), ticks: None })
         .collect();
     let single_node =
-        client::Config { nodes: vec![*node], discover_nodes: false, ..target.config.clone() };
+        synod_client::Config { nodes: vec![*node], discover_nodes: false, ..target.config.clone() };
     let workload = IdleWorkload { config: single_node };
     let result = measure(&args, operations, workload, slots).await;
     provisioner.log_out_all(&signed_in).await;
@@ -141,7 +141,7 @@ async fn read_metric(operations: &Address, name: &str) -> Result<f64, Failure> {
 
 /// Keeps connections open without sending anything.
 struct IdleWorkload {
-    config: client::Config,
+    config: synod_client::Config,
 }
 
 impl Workload for IdleWorkload {

@@ -44,7 +44,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 /// State shared by all connections of one worker thread.
 pub(super) struct WorkerState {
     pub(super) http: http::Client,
-    pub(super) transport: client::Transport,
+    pub(super) transport: synod_client::Transport,
     pub(super) nodes: Vec<SocketAddr>,
     pub(super) clock: RunClock,
     pub(super) size: usize,
@@ -67,7 +67,7 @@ impl WorkerState {
     /// Creates the default state: one message in flight, minimal message size and no arrival
     /// tracking. Each thread needs its own, because sockets belong to the runtime that created
     /// them.
-    pub(super) fn new(config: &client::Config) -> Self {
+    pub(super) fn new(config: &synod_client::Config) -> Self {
         Self {
             http: http::Client::new(
                 config.tls().expect("the TLS configuration was validated earlier"),
@@ -122,7 +122,7 @@ pub(super) async fn connect(
     node: SocketAddr,
 ) -> Result<FramedConnection, ConnectError> {
     let handshake = async {
-        let dialled = client::dial(&state.http, node, state.transport).await;
+        let dialled = synod_client::dial(&state.http, node, state.transport).await;
         let mut conn = dialled.map_err(|e| ConnectError::Dial(node, e))?;
         let handshake_error =
             |reason: String| ConnectError::Handshake(node, account.user.clone(), reason);
@@ -472,7 +472,7 @@ mod tests {
     fn driver(ticks: Option<mpsc::Receiver<Instant>>) -> (ConnectionDriver, FramedConnection) {
         let (ca, _) = CertificateAuthority::create("test").expect("a test CA");
         let node = SocketAddr::from(([127, 0, 0, 1], 1));
-        let config = client::Config::new(vec![node], ca.certificate_pem().into());
+        let config = synod_client::Config::new(vec![node], ca.certificate_pem().into());
         let account = Account { user: "alice".to_owned(), token: String::new(), node };
         let targets = vec![send::To::Receiver("bob".to_owned())];
         let slot = ClientSlot { account, targets, ticks };

@@ -116,7 +116,7 @@ fn fanout_workload(args: &BenchFanoutArgs, target: &TargetCluster) -> FanoutWork
 }
 
 struct FanoutWorkload {
-    config: client::Config,
+    config: synod_client::Config,
     members: u32,
     size: usize,
     confirm: bool,

@@ -161,7 +161,7 @@ async fn fill_group(
 }
 
 struct HistoryWorkload {
-    config: client::Config,
+    config: synod_client::Config,
     page_size: u32,
     pages: u32,
     consistency: Consistency,

@@ -197,7 +197,7 @@ fn split_across_threads(
 }
 
 struct SendWorkload {
-    config: client::Config,
+    config: synod_client::Config,
     clock: RunClock,
     size: usize,
     confirm: bool,

@@ -17,7 +17,7 @@ use tokio::{net::TcpStream, time::timeout};
 /// The cluster under test.
 pub(super) struct TargetCluster {
     /// Client configuration. Connections are spread over all of its nodes.
-    pub(super) config: client::Config,
+    pub(super) config: synod_client::Config,
     /// The nodes' operations ports, where known, in the same order.
     pub(super) operations: Vec<Address>,
     /// An operator's token or an API key, with which users are created if registration is closed.
@@ -91,7 +91,7 @@ impl TargetCluster {
 /// Removes the socket addresses that do not accept a TCP connection, and returns the nodes that
 /// have no address left. A host name may resolve to several addresses, only some of which its node
 /// listens on.
-async fn remove_unreachable(config: &mut client::Config) -> BTreeSet<Address> {
+async fn remove_unreachable(config: &mut synod_client::Config) -> BTreeSet<Address> {
     let nodes = std::mem::take(&mut config.nodes);
     let connect = |node: &SocketAddr| timeout(REQUEST_TIMEOUT, TcpStream::connect(*node));
     let attempt = join_all(nodes.iter().map(connect)).await;

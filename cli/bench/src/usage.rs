@@ -1,11 +1,11 @@
 //! Observes what a load costs: the CPU time of the servers and of the load generator during the
 //! measurement window, and the background work that the nodes have left at its end.
 
-use client::AdminClient;
 use common::operations::{self, REQUEST_TIMEOUT};
 use common::scrape::Scrape;
 use futures::future::join_all;
 use serde_json::Value;
+use synod_client::AdminClient;
 use tokio::time::{sleep_until, timeout};
 
 use super::{stats::MeasurementWindow, target::TargetCluster};

@@ -124,8 +124,8 @@ impl Address {
 pub async fn client_config(
     addresses: &[Address],
     ca_pem: Vec<u8>,
-) -> Result<client::Config, AddressError> {
-    let mut config = client::Config::new(Vec::new(), ca_pem);
+) -> Result<synod_client::Config, AddressError> {
+    let mut config = synod_client::Config::new(Vec::new(), ca_pem);
     let mut last_failure = Ok(());
     let resolved = join_all(addresses.iter().map(Address::resolve)).await;
     for (address, resolved) in addresses.iter().zip(resolved) {

@@ -52,7 +52,7 @@ pub enum TransportArg {
     Rest,
 }
 
-impl TryFrom<TransportArg> for client::Transport {
+impl TryFrom<TransportArg> for synod_client::Transport {
     type Error = crate::exit::Failure;
 
     fn try_from(transport: TransportArg) -> Result<Self, Self::Error> {

@@ -11,8 +11,8 @@ use std::{
 };
 
 use api_types::cluster::ClaimRequest;
-use client::{AdminClient, Credentials};
 use serde::{Deserialize, Serialize};
+use synod_client::{AdminClient, Credentials};
 use tokio::{runtime::Handle, task::block_in_place};
 
 use crate::address::{self, Address};
@@ -71,7 +71,7 @@ impl Context {
 
     /// Resolves the nodes' addresses and returns a client configuration. Blocks the current task
     /// during the DNS lookups.
-    pub fn client_config(&self) -> Result<client::Config, Failure> {
+    pub fn client_config(&self) -> Result<synod_client::Config, Failure> {
         let ca_pem = self.ca_pem()?;
         let resolve = || Handle::current().block_on(address::client_config(&self.nodes, ca_pem));
         block_in_place(resolve).map_err(Failure::unavailable)
@@ -113,7 +113,7 @@ const SESSION_SCHEMA: &str = "synod/session/v1";
 #[derive(Clone)]
 pub struct ClientProfile {
     /// The nodes, the CA certificate and the transport.
-    pub config: client::Config,
+    pub config: synod_client::Config,
     /// Name of the context, or `None` if `--addr` and `--ca` were given.
     context: Option<String>,
     token_file: Option<PathBuf>,
@@ -477,7 +477,7 @@ mod tests {
     fn saving_a_session_does_not_overwrite_newer_tokens() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let profile = ClientProfile {
-            config: client::Config::new(Vec::new(), Vec::new()),
+            config: synod_client::Config::new(Vec::new(), Vec::new()),
             context: None,
             token_file: Some(dir.path().join("alice.json")),
         };

@@ -2,9 +2,9 @@
 
 use std::{fmt, io};
 
-use client::{RequestError, RestError, SendError};
 use node::identity::IdentityError;
 use store::StoreError;
+use synod_client::{RequestError, RestError, SendError};
 
 /// The process exit code. The numbers are a stable public interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

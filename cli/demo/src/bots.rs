@@ -7,16 +7,16 @@
 use std::{sync::Arc, time::Duration};
 
 use chat::{ConversationId, UserId};
-use client::{
-    Certainty, Client, ClientEvent, Credentials, Inbox, OutgoingMessage, Recipient, SendError,
-    SendReceipt,
-};
 use common::exit::{Exit, Failure};
 use common::random::{DurationRange, duration_between};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom as _;
 use rand_chacha::ChaCha8Rng;
+use synod_client::{
+    Certainty, Client, ClientEvent, Credentials, Inbox, OutgoingMessage, Recipient, SendError,
+    SendReceipt,
+};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -239,6 +239,7 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::MessagesSkipped { .. }
             | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
+            | ClientEvent::Typing { .. }
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
             | ClientEvent::VerificationChanged { .. }
@@ -283,13 +284,13 @@ async fn send_loop(
 /// Registers a user. An existing account counts as success, since an earlier response may have been
 /// lost.
 pub(crate) async fn register(
-    config: &client::Config,
+    config: &synod_client::Config,
     user: &UserId,
     password: &str,
 ) -> Result<(), Failure> {
-    let config = client::Config { request_timeout: SIGN_IN_TIMEOUT, ..config.clone() };
+    let config = synod_client::Config { request_timeout: SIGN_IN_TIMEOUT, ..config.clone() };
     loop {
-        match Box::pin(client::register(&config, user, password)).await {
+        match Box::pin(synod_client::register(&config, user, password)).await {
             Ok(()) => return Ok(()),
             Err(error) if is_conflict(&error) => return Ok(()),
             Err(error) if error.certainty() == Certainty::Unknown => sleep(RETRY_DELAY).await,
@@ -303,8 +304,8 @@ pub(crate) async fn register(
 /// Delay before retrying a request whose outcome is unknown.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-fn is_conflict(error: &client::RestError) -> bool {
-    matches!(error, client::RestError::Refused { status: 409, .. })
+fn is_conflict(error: &synod_client::RestError) -> bool {
+    matches!(error, synod_client::RestError::Refused { status: 409, .. })
 }
 
 /// Creates the roster's groups, each owned by its first member. `guests` are added to the first
@@ -342,13 +343,13 @@ pub(crate) async fn create_groups(
 
 /// Logs a user in as a new device.
 pub(crate) async fn login(
-    config: &client::Config,
+    config: &synod_client::Config,
     user: &UserId,
     password: &str,
     device: &str,
 ) -> Result<Credentials, Failure> {
-    let config = client::Config { request_timeout: SIGN_IN_TIMEOUT, ..config.clone() };
-    Box::pin(client::login(&config, user, password, device))
+    let config = synod_client::Config { request_timeout: SIGN_IN_TIMEOUT, ..config.clone() };
+    Box::pin(synod_client::login(&config, user, password, device))
         .await
         .map_err(|e| Failure::unavailable(format!("user {user} cannot log in: {e}")))
 }
@@ -356,11 +357,11 @@ pub(crate) async fn login(
 /// Resumes a session from an earlier run. Returns its current tokens, or `None` if it has ended or
 /// no connection succeeds in time.
 pub(crate) async fn resume_session(
-    config: &client::Config,
+    config: &synod_client::Config,
     session: Credentials,
 ) -> Option<Credentials> {
     // Send no delivery receipts: pending messages are for the next client that uses this device.
-    let config = client::Config { auto_confirm: false, ..config.clone() };
+    let config = synod_client::Config { auto_confirm: false, ..config.clone() };
     let (client, mut inbox) = Client::connect(config, session).ok()?;
     let connected = async {
         loop {
@@ -371,7 +372,7 @@ pub(crate) async fn resume_session(
             }
         }
     };
-    let credentials = timeout(client::DEFAULT_REQUEST_TIMEOUT, connected).await;
+    let credentials = timeout(synod_client::DEFAULT_REQUEST_TIMEOUT, connected).await;
     client.stop().await;
     credentials.ok().flatten()
 }

@@ -38,7 +38,7 @@ pub(crate) struct ReadError {
 /// A bot whose session is used to read from every node. Its client keeps the access token fresh.
 pub(crate) struct ReaderBot {
     pub(crate) bot: BotIndex,
-    pub(crate) client: client::Client,
+    pub(crate) client: synod_client::Client,
 }
 
 /// Returns, for each node, the history of every conversation after its `base` seq, or the first

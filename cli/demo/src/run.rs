@@ -8,13 +8,13 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use api_types::cluster::{ChangeSettingsRequest, CreateApiKeyRequest};
 use chat::UserId;
-use client::{AdminClient, Client, Credentials};
 use common::context::{self, Context};
 use common::exit::Failure;
 use common::random::DurationRange;
 use common::{operations, random};
 use futures::future::{join_all, try_join, try_join_all};
 use parking_lot::Mutex;
+use synod_client::{AdminClient, Client, Credentials};
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -218,15 +218,15 @@ impl DemoRun<'_> {
 
     /// Returns a bot's client configuration. The bots start at different nodes, and alternate
     /// between QUIC and WebSocket.
-    fn client_config(&self, ca_pem: &[u8], bot: usize) -> client::Config {
+    fn client_config(&self, ca_pem: &[u8], bot: usize) -> synod_client::Config {
         let mut nodes: Vec<_> = self.cluster.layouts().map(|layout| layout.client).collect();
         let first = bot % nodes.len();
         nodes.rotate_left(first);
-        let mut config = client::Config::new(nodes, ca_pem.to_vec());
+        let mut config = synod_client::Config::new(nodes, ca_pem.to_vec());
         config.send_timeout = SEND_TIMEOUT;
         config.transport = match bot % 2 {
-            0 => client::Transport::Quic,
-            _ => client::Transport::WebSocket,
+            0 => synod_client::Transport::Quic,
+            _ => synod_client::Transport::WebSocket,
         };
         config
     }

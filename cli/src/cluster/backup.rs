@@ -32,7 +32,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client for one node's backup endpoints, authenticated as an operator.
 enum BackupClient {
     /// Uses the cluster API on the client port.
-    AdminApi(Box<client::AdminClient>),
+    AdminApi(Box<synod_client::AdminClient>),
     OperationsPort(Address, Credential),
 }
 
@@ -249,7 +249,7 @@ async fn query_all_nodes(args: &OperationsArgs) -> Result<Vec<NodeListing>, Fail
     let nodes = &nodes;
     let requests = cluster.nodes.into_iter().map(|(address, status)| async move {
         let responses = match status {
-            Ok(_) => nodes.request(&address, client::AdminClient::backups).await,
+            Ok(_) => nodes.request(&address, synod_client::AdminClient::backups).await,
             Err(error) => Err(Failure::unavailable(error)),
         };
         (address, responses)

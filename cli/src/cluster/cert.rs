@@ -10,12 +10,12 @@ use api_types::cluster::{
     RotateTokenKeyRequest, TokenKeyList,
 };
 use chat::Timestamp;
-use client::{AdminClient, RestError};
 use common::exit::{CommandResult, Exit, Failure};
 use common::output::{join_ids, or_dash, print_table};
 use common::{outln, row};
 use proto::time::rfc3339;
 use serde::Serialize;
+use synod_client::{AdminClient, RestError};
 
 use crate::admin::{AdminArgs, admin_client, print_response};
 use crate::cluster::args::{CertCommand, RotateCertArgs};

@@ -14,11 +14,11 @@ use std::time::Duration;
 use api_types::import::{ChangedLine, ImportCounts, ImportedMembers};
 use bytes::Bytes;
 use clap::Args;
-use client::{AdminClient, RestError};
 use common::exit::{CommandResult, Exit, Failure, exit_for_io_error};
 use common::outln;
 use common::output::counted;
 use serde::Serialize;
+use synod_client::{AdminClient, RestError};
 use tokio::time::Instant;
 use transport::client_listener::REQUEST_BODY_BYTES_MAX;
 

@@ -9,7 +9,6 @@ use api_types::cluster::{
     ClusterNode, ClusterNodeResponse, ClusterNodeState, CreateJoinTokenRequest, DryRunRequest,
     SetNodeStateRequest, TargetNodeState,
 };
-use client::AdminClient;
 use common::exit::CommandResult;
 use common::node_config::load_config;
 use common::output::{or_dash, print_table};
@@ -17,6 +16,7 @@ use common::scrape::Scrape;
 use common::{operations, outln, row};
 use futures::future::join_all;
 use serde::Serialize;
+use synod_client::AdminClient;
 use tokio::time::timeout;
 
 use crate::admin::{

@@ -5,10 +5,10 @@
 use api_types::cluster::{
     ChangeShardRequest, GroupHealth, ShardPlacement, ShardResponse, SplitShardRequest,
 };
-use client::RestError;
 use common::exit::{CommandResult, Exit, Failure};
 use common::output::{format_bytes, join_ids, or_dash, print_table};
 use common::{outln, row};
+use synod_client::RestError;
 
 use crate::admin::{AdminArgs, admin_client, print_response};
 use crate::cluster::args::{FreezeShardArgs, ShardArgs, SplitShardArgs, TransferShardArgs};

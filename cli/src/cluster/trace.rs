@@ -33,7 +33,7 @@ pub(crate) async fn run(args: TraceCommand) -> CommandResult {
     let cluster_size =
         replies.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.nodes.len())).max();
     let responding = replies.iter().filter(|(_, status)| status.is_ok());
-    let fetch = async |node: &client::AdminClient| node.trace(&id).await;
+    let fetch = async |node: &synod_client::AdminClient| node.trace(&id).await;
     let responses = join_all(responding.map(|(address, _)| nodes.request(address, &fetch))).await;
     let mut traces = Vec::new();
     for response in responses {

@@ -2,12 +2,12 @@
 
 use api_types::admin_users::{PutUserRequest, UserListQuery, UserPage};
 use chat::UserId;
-use client::AdminClient;
 use common::exit::{CommandResult, Exit, Failure};
 use common::output::print_table;
 use common::{outln, row, style};
 use serde::Serialize;
 use serde_json::{Value, json};
+use synod_client::AdminClient;
 
 use crate::admin::{AdminArgs, admin_client, print_fields, print_response};
 use crate::cluster::args::{UserArgs, UserCommand};

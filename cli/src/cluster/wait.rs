@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use api_types::cluster::ClusterNodeState;
-use client::AdminClient;
 use common::address::Address;
 use common::exit::{CommandResult, Exit, Failure};
 use common::operations;
 use common::output::join_ids;
+use synod_client::AdminClient;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{AdminArgs, admin_client};

@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api_types::cluster::CreateApiKeyRequest;
-use client::AdminClient;
 use common::context::{self, Context, read_token, write_secret};
 use common::exit::{CommandResult, Exit, Failure, exit_for_io_error, identity_failure};
 use common::node_config::load_config;
@@ -23,6 +22,7 @@ use node::config::Config;
 use node::identity::{self, IdentityError};
 use node::{SystemClock, SystemEntropy};
 use serde_json::json;
+use synod_client::AdminClient;
 
 use crate::cluster::operator::TOKEN_CHARACTERS;
 use crate::server::args::{DevArgs, StartArgs};
@@ -227,6 +227,7 @@ impl Setup {
   URL       {url}
   API key   {api_key}
   Tokens    {token_url}?user=alice
+  Native    https://{client}, with the CA in {ca}
   Data      {dir}
   Commands  synod user ls --ctx {NAME}
 
@@ -241,6 +242,8 @@ Save this as chat.html. Open it in two windows, as chat.html?user=alice and chat
   chat.token = async () => (await fetch(`{token_url}?user=${{chat.userId}}`)).json()
 </script>
 "#,
+            client = self.config.listen.client,
+            ca = self.config.tls.ca_file.display(),
             dir = self.dir.display(),
         );
     }

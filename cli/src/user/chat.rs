@@ -3,8 +3,9 @@
 //! On a terminal it runs a full-screen UI with recent messages and an input line. Otherwise it
 //! sends each line of stdin as a message and prints incoming messages.
 //!
-//! The UI always displays what is in the device's local store, so the conversation list, history
-//! and outbox are available offline.
+//! The UI and the conversation list are built on [`Messenger`], like any application, so they work
+//! offline. Line mode reads the [`Inbox`] itself, because a script must get every message, and gets
+//! it confirmed only after it was printed.
 
 mod actions;
 mod editor;
@@ -19,13 +20,14 @@ mod view;
 
 use std::{path::Path, time::Duration};
 
-use client::{
-    Client, IdentityError, Inbox, Recipient, StartError,
-    store::{OutboxMessage, SqliteStore, Store as _, StoreError, StoreOwner},
-};
 use common::context::{self, ClientProfile};
 use common::exit::{CommandResult, Exit, Failure, call_failure, request_failure};
 use common::style::sanitize;
+use proto::frame::SendTarget;
+use synod_client::{
+    Client, IdentityError, Inbox, Messenger, Recipient, StartError,
+    store::{OutboxMessage, SqliteStore, Store as _, StoreError, StoreOwner},
+};
 
 use crate::user::args::ChatArgs;
 use crate::user::input::{parse_group, parse_user};
@@ -53,13 +55,19 @@ pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
     let prints_messages = !is_interactive && args.conversation.is_some();
     let backlog = if prints_messages { Backlog::Receive } else { Backlog::Skip };
     let (client, inbox) = start_client(&profile, backlog)?;
+    let mut messenger = None;
     let work = async {
-        match args.conversation.as_deref() {
-            with if is_interactive => interactive::run(&client, inbox, with).await,
-            Some(name) => {
-                line_mode::run(&client, inbox, resolve_recipient(&client, name).await?).await
-            }
-            None => list::print(&client).await,
+        let name = args.conversation.as_deref();
+        if let Some(name) = name.filter(|_| !is_interactive) {
+            return line_mode::run(&client, inbox, resolve_recipient(&client, name).await?).await;
+        }
+        let attached = Messenger::attach(client.clone(), inbox).await;
+        // Dropping it would stop the client, which has yet to publish its keys.
+        let messenger = messenger.insert(attached.map_err(Failure::internal)?);
+        if is_interactive {
+            interactive::run(&client, messenger, name).await
+        } else {
+            list::print(messenger).await
         }
     };
     let work = async {
@@ -86,12 +94,22 @@ pub(super) fn start_client(
     let store = open_store(&file, &owner)?;
     let skip_backlog = backlog == Backlog::Skip;
     // `synod send` may use the same session concurrently.
-    let config = client::Config { exclusive_sender: false, skip_backlog, ..profile.config.clone() };
+    let config =
+        synod_client::Config { exclusive_sender: false, skip_backlog, ..profile.config.clone() };
     let started = Client::connect_with_store(config, session, Box::new(store));
     started.map_err(|error| match error {
         StartError::Config(error) => call_failure(&error),
         StartError::Store(error) => store_failure(&file, &error),
     })
+}
+
+/// Returns the name of the conversation that an outgoing message is addressed to.
+fn recipient_name(to: &SendTarget) -> String {
+    match to {
+        SendTarget::Receiver(user) => user.to_string(),
+        SendTarget::Group(group) => group.to_string(),
+        SendTarget::Conversation(id) => id.to_string(),
+    }
 }
 
 /// Opens this device's local store.
@@ -127,7 +145,7 @@ fn report_dropped_messages(before: &[OutboxMessage], after: &[OutboxMessage]) {
         eprintln!(
             "synod: an earlier login may have sent this message; resend it if it did not arrive: \
              to {}: {}",
-            list::recipient_name(&send.request.to),
+            recipient_name(&send.request.to),
             sanitize(&send.request.body.text)
         );
     }
@@ -151,7 +169,7 @@ fn store_failure(file: &Path, error: &StoreError) -> Failure {
 /// out whether the cluster stored them, so the user has to decide what to resend.
 fn unsent_messages_failure(file: &Path, unsent: &[OutboxMessage]) -> Failure {
     let lines = unsent.iter().take(UNSENT_SHOWN_MAX).map(|send| {
-        let to = list::recipient_name(&send.request.to);
+        let to = recipient_name(&send.request.to);
         format!("\n  to {to}: {}", sanitize(&send.request.body.text))
     });
     let problem =

@@ -1,16 +1,14 @@
 //! The terminal client's side of end-to-end encryption: enabling it, and the texts for notices and
-//! for messages that cannot be decrypted. The `client` crate decides what is encrypted and for
+//! for messages that cannot be decrypted. The crate `synod-client` decides what is encrypted and for
 //! which devices.
 
 use std::time::Duration;
 
-use client::{
-    Client, EncryptError, EncryptionStatus, KeyBackupError, NewDevice, Recipient, SendError,
-    UnreadableReason,
-};
 use common::exit::{Exit, Failure, call_failure, request_failure};
 use common::style::sanitize;
-use proto::frames::{Message, Problem};
+use proto::frames::Message;
+use synod_client::messenger::{MessageEncryption, UserDevice};
+use synod_client::{Client, EncryptError, KeyBackupError, Recipient, SendError};
 
 /// How long to wait for each step of enabling encryption. If the key change takes longer, it
 /// continues in the background.
@@ -33,9 +31,9 @@ pub(crate) const BACKUP_STOPPED_NOTICE: &str =
     "another device replaced or deleted the key backup: use /backup restore KEY or /backup create";
 
 /// Returns the announcement of devices that have joined a conversation.
-pub(crate) fn new_devices_text(devices: &[NewDevice]) -> String {
-    let names: Vec<String> =
-        devices.iter().map(|new| format!("{} ({})", new.user, new.device)).collect();
+pub(crate) fn new_devices_text(devices: &[impl Clone + Into<UserDevice>]) -> String {
+    let name = |new: UserDevice| format!("{} ({})", new.user_id, new.device_id);
+    let names: Vec<String> = devices.iter().cloned().map(Into::into).map(name).collect();
     format!("new device of {}: it can read messages from here on", names.join(", "))
 }
 
@@ -59,45 +57,44 @@ pub(crate) fn unapproved_mark(is_unapproved: bool) -> &'static str {
 
 /// Returns why a message was not sent. Where the library advises to call one of its methods, this
 /// names the command instead.
-pub(crate) fn refusal_text(problem: &Problem) -> String {
-    if problem.code == SendError::ENCRYPTION_REFUSED {
-        problem.detail.replace("call `Client::cancel_encryption`", "type /encrypt cancel")
+pub(crate) fn refusal_text(code: &str, detail: &str) -> String {
+    if code == SendError::ENCRYPTION_REFUSED {
+        detail.replace("call `Client::cancel_encryption`", "type /encrypt cancel")
     } else {
-        problem.detail.clone()
+        detail.to_owned()
     }
 }
 
 /// Returns the text to show for a message, or `None` for a key change, an edit or a reaction.
 /// `untried` is the placeholder for a message that the client has not tried to decrypt.
 pub(crate) fn display_text(message: &Message, untried: &str) -> Option<String> {
-    let text = match EncryptionStatus::of(message) {
-        EncryptionStatus::Plaintext | EncryptionStatus::Decrypted => {
-            let mark = unapproved_mark(EncryptionStatus::is_from_unapproved_device(message));
-            let text = message.body.as_ref().map_or("", |body| &body.text);
-            return Some(format!("{mark}{text}"));
-        }
-        EncryptionStatus::Handshake | EncryptionStatus::Relation => return None,
-        _ if EncryptionStatus::is_edit_or_reaction(message) => return None,
-        EncryptionStatus::Unreadable(UnreadableReason::NotAttempted) => untried,
-        EncryptionStatus::Unreadable(UnreadableReason::BeforeJoining) => BEFORE_JOINING_PLACEHOLDER,
-        EncryptionStatus::Unreadable(UnreadableReason::KeysUnavailable) => {
-            "(encrypted, and its keys are gone from this device)"
-        }
-        EncryptionStatus::Unreadable(UnreadableReason::AuthenticationFailed) => {
+    let text = message.body.as_ref().map_or("", |body| &body.text);
+    Some(text_or_placeholder(MessageEncryption::of(message)?, &message.sender, text, untried))
+}
+
+/// Returns a message's text, with a mark if it needs one, or else why it cannot be shown.
+pub(crate) fn text_or_placeholder(
+    encryption: MessageEncryption,
+    sender: &str,
+    text: &str,
+    untried: &str,
+) -> String {
+    let text = match encryption {
+        MessageEncryption::Plaintext | MessageEncryption::Decrypted => text,
+        MessageEncryption::UnapprovedDevice => &format!("{UNAPPROVED_MARK}{text}"),
+        MessageEncryption::Waiting => untried,
+        MessageEncryption::BeforeJoining => BEFORE_JOINING_PLACEHOLDER,
+        MessageEncryption::KeysUnavailable => "(encrypted, and its keys are gone from this device)",
+        MessageEncryption::AuthenticationFailed => {
             "(hidden: could not verify that it came from its sender)"
         }
-        EncryptionStatus::Unreadable(UnreadableReason::UnexpectedPlaintext) => {
-            "(hidden: it should be encrypted, but is not)"
-        }
-        EncryptionStatus::Unreadable(UnreadableReason::InvalidHandshake) => {
-            return Some(format!(
-                "({} broke the encryption with an invalid key change: the keys are replaced \
-                 automatically)",
-                message.sender
-            ));
-        }
+        MessageEncryption::UnexpectedPlaintext => "(hidden: it should be encrypted, but is not)",
+        MessageEncryption::InvalidHandshake => &format!(
+            "({sender} broke the encryption with an invalid key change: the keys are replaced \
+             automatically)"
+        ),
     };
-    Some(text.to_owned())
+    text.to_owned()
 }
 
 /// Enables encryption for a conversation and returns the notice to show.

@@ -1,9 +1,9 @@
 //! `synod history`: prints the newest messages of a conversation.
 
 use chat::Seq;
-use client::{Client, Consistency, HistoryQuery};
 use common::exit::{CommandResult, Exit, Failure, request_failure};
 use proto::frames::Message;
+use synod_client::{Client, Consistency, HistoryQuery};
 
 use crate::user::args::HistoryArgs;
 use crate::user::input::parse_conversation;

@@ -3,8 +3,8 @@
 use std::{io::Read as _, path::Path};
 
 use chat::{ConversationId, GroupId, UserId};
-use client::Recipient;
 use common::exit::{Exit, Failure};
+use synod_client::Recipient;
 
 /// Maximum bytes read from stdin for a password.
 const PASSWORD_BYTES_MAX: u64 = 4096;

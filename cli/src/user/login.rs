@@ -13,7 +13,7 @@ pub(crate) async fn run(args: LoginArgs) -> CommandResult {
     let profile = ClientProfile::from_args(&args.client)?;
     let user = parse_user(&args.user)?;
     let password = read_password(args.password_file.as_deref())?;
-    let session = client::login(&profile.config, &user, &password, &args.device).await;
+    let session = synod_client::login(&profile.config, &user, &password, &args.device).await;
     let session = session.map_err(|e| call_failure(&e))?;
     let device = session.device.to_string();
     let file = profile.save_session(&session)?;

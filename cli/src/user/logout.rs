@@ -1,9 +1,9 @@
 //! `synod logout`: ends this device's session and deletes its local data.
 
-use client::{Client, SignOutRisk};
 use common::context::ClientProfile;
 use common::exit::{CommandResult, Exit, Failure, call_failure, request_failure};
 use common::outln;
+use synod_client::{Client, SignOutRisk};
 
 use super::chat::{Backlog, start_client};
 use super::encryption::backup_failure;

@@ -2,12 +2,12 @@
 //! from other users, so terminal control characters are replaced or escaped.
 
 use chat::ConversationId;
-use client::{ClientEvent, EncryptionStatus};
 use common::exit::Failure;
 use common::outln;
 use common::style::{is_terminal_control, sanitize};
 use proto::frames::{self, Message};
 use serde_json::{Value, json};
+use synod_client::{ClientEvent, EncryptionStatus};
 
 use crate::user::encryption;
 use crate::user::session::fatal_event;
@@ -59,6 +59,7 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
         | ClientEvent::NewGroup { .. }
         | ClientEvent::DeliveryStatus { .. }
         | ClientEvent::Presence { .. }
+        | ClientEvent::Typing { .. }
         | ClientEvent::Partial(_)
         | ClientEvent::WatchRefused { .. }
         | ClientEvent::HistoryRewritten { .. }

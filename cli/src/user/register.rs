@@ -13,7 +13,9 @@ pub(crate) async fn run(args: RegisterArgs) -> CommandResult {
     let profile = ClientProfile::from_args(&args.client)?;
     let user = parse_user(&args.user)?;
     let password = read_password(args.password_file.as_deref())?;
-    client::register(&profile.config, &user, &password).await.map_err(|e| call_failure(&e))?;
+    synod_client::register(&profile.config, &user, &password)
+        .await
+        .map_err(|e| call_failure(&e))?;
     match args.json {
         true => outln!("{}", json!({ "schema": "synod/user/v1", "userId": user.as_str() })),
         false => outln!("{user}"),

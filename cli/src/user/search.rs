@@ -1,12 +1,12 @@
 //! `synod search`: runs a full-text search over the user's conversations.
 
 use api_types::messages::SearchPage;
-use client::Recipient;
 use common::exit::{CommandResult, Exit, call_failure};
 use common::outln;
 use common::style::sanitize;
 use serde::Serialize;
 use serde_json::json;
+use synod_client::Recipient;
 
 use crate::user::args::SearchArgs;
 use crate::user::input::{parse_group, parse_user};

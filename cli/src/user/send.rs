@@ -2,10 +2,10 @@
 
 use std::io::Read as _;
 
-use client::{OutgoingMessage, Recipient, SendError};
 use common::exit::{CommandResult, Exit, Failure, send_failure};
 use common::outln;
 use serde_json::json;
+use synod_client::{OutgoingMessage, Recipient, SendError};
 
 use crate::user::args::SendArgs;
 use crate::user::input::{normalize_text, parse_group, parse_user};

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientEvent, Inbox};
 use common::args::ClientArgs;
 use common::context::ClientProfile;
 use common::exit::{CommandResult, Exit, Failure, call_failure};
+use synod_client::messenger::ConnectionState;
+use synod_client::{Client, ClientEvent, Inbox};
 
 /// Timeout for a send. It is short, because a person is waiting and a script can retry.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,11 +62,24 @@ fn save_session(client: &Client, profile: &ClientProfile) {
 
 /// Returns the failure if this event permanently stops the client.
 pub(crate) fn fatal_event(incoming: &ClientEvent) -> Option<Failure> {
-    match incoming {
+    let state = match incoming {
         ClientEvent::SessionEnded { reason } => {
-            Some(Failure::new(Exit::NotAllowed, format!("the session has ended: {reason}")))
+            ConnectionState::SignedOut { reason: reason.clone() }
         }
-        ClientEvent::StoreFailed { reason } => Some(Failure::internal(reason)),
-        _ => None,
+        ClientEvent::StoreFailed { reason } => ConnectionState::Failed { reason: reason.clone() },
+        _ => return None,
+    };
+    check_running(&state).err()
+}
+
+/// Fails if the client has permanently stopped.
+pub(crate) fn check_running(state: &ConnectionState) -> Result<(), Failure> {
+    match state {
+        ConnectionState::SignedOut { reason } => {
+            Err(Failure::new(Exit::NotAllowed, format!("the session has ended: {reason}")))
+        }
+        ConnectionState::Failed { reason } => Err(Failure::internal(reason)),
+        ConnectionState::Stopped => Err(Failure::internal("the client has stopped")),
+        _ => Ok(()),
     }
 }

@@ -1,8 +1,8 @@
 //! `synod tail`: prints incoming messages as they arrive and confirms their delivery.
 
 use chat::ConversationId;
-use client::{ClientEvent, EncryptionStatus, Inbox};
 use common::exit::{CommandResult, Exit};
+use synod_client::{ClientEvent, EncryptionStatus, Inbox};
 
 use crate::user::args::TailArgs;
 use crate::user::message_output::print_event;

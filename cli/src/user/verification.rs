@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use chat::UserId;
-use client::{
+use common::exit::{Exit, Failure, call_failure, request_failure};
+use synod_client::{
     ApprovalCode, Client, IdentityError, IdentityStatus, NewDevice, Recipient, RequestError,
     Verification,
 };
-use common::exit::{Exit, Failure, call_failure, request_failure};
 
 const APPROVED: &str = "this device is approved: it can verify contacts and /approve other devices";
 const RESET_WARNING: &str = "your contacts will be warned and must verify you again, and your other \

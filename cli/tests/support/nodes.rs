@@ -6,10 +6,10 @@
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
-use client::{AdminClient, Config};
 use harness::Cluster;
 pub use harness::{Release, TestNode};
 use serde_json::{Value, json};
+use synod_client::{AdminClient, Config};
 use tests::RestClient;
 
 use crate::synod::{TestHome, block_on, eventually, stderr, stdout};

@@ -1,39 +1,26 @@
-//! A minimal bot that echoes every message back to its conversation.
+//! A bot that answers every message with its text, also in encrypted conversations.
 //!
-//! `cargo run -p client --example echo -- 127.0.0.1:7400 ca.pem bob PASSWORD`
+//! `cargo run -p synod-client --example echo -- https://127.0.0.1:7400 ca.pem bob PASSWORD`
 
 use std::error::Error;
 
-use chat::{ConversationId, UserId};
-use client::{Client, ClientEvent, Config, OutgoingMessage, Recipient, login};
+use synod_client::messenger::{Message, Messenger, MessengerOptions, NewMessage};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [node, ca, user, password] = arguments.as_slice() else {
-        return Err("usage: echo NODE CA-FILE USER PASSWORD".into());
+    let [url, ca_file, user, password] = arguments.as_slice() else {
+        return Err("usage: echo URL CA-FILE USER PASSWORD".into());
     };
-    let config = Config::new(vec![node.parse()?], std::fs::read(ca)?);
-    let credentials = login(&config, &UserId::parse(user)?, password, "echo").await?;
-    let (client, mut inbox) = Client::connect(config, credentials)?;
-    while let Some(item) = inbox.next().await {
-        match item {
-            ClientEvent::Message(message) if message.sender != client.user().as_str() => {
-                let conversation = ConversationId::from_bytes(&message.conversation)?;
-                let text = message.body.map(|body| body.text).unwrap_or_default();
-                println!("{}: {text}", message.sender);
-                // Dropping the future does not cancel the send. Awaiting it here could deadlock,
-                // because responses only arrive while this loop drains the inbox.
-                drop(
-                    client.submit(OutgoingMessage::text(
-                        Recipient::Conversation(conversation),
-                        text,
-                    ))?,
-                );
-            }
-            ClientEvent::SessionEnded { reason } => return Err(reason.into()),
-            _ => {}
-        }
-    }
-    Ok(())
+    let ca_pem = Some(std::fs::read_to_string(ca_file)?);
+    let options = MessengerOptions { ca_pem, ..MessengerOptions::new(url, format!("{user}-data")) };
+    let messenger = Messenger::sign_in(options, user, password, "echo").await?;
+    let echo = |Message { peer, seq, sender, text, .. }| {
+        println!("{sender}: {text}");
+        let messages = messenger.messages();
+        // With `reply_to`, a message is not answered again after a crash.
+        let answer = NewMessage { reply_to: Some(seq), ..NewMessage::text(text) };
+        async move { Ok(messages.send(&peer, answer).await.map(drop)?) }
+    };
+    Ok(messenger.consume(echo).await?)
 }

@@ -34,9 +34,9 @@ impl AdminClient {
     ///
     /// # Examples
     /// ```no_run
-    /// # async fn example(config: client::Config, operator_token: String)
+    /// # async fn example(config: synod_client::Config, operator_token: String)
     /// # -> Result<(), Box<dyn std::error::Error>> {
-    /// let admin = client::AdminClient::new(&config, Some(operator_token))?;
+    /// let admin = synod_client::AdminClient::new(&config, Some(operator_token))?;
     /// admin.set_suspended(&chat::UserId::parse("mallory")?, true).await?;
     /// # Ok(())
     /// # }

@@ -12,18 +12,21 @@ use chat::{Body, ConversationId, GroupId, Seq, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, read_history};
 use serde::de::DeserializeOwned;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::connector::{Connector, NetworkConnector};
 use crate::core::{COMMANDS_MAX, Confirmation, Core, WATCHED_USERS_MAX};
 use crate::entropy;
 use crate::rest::{self, RestClient};
-use crate::store::{SharedStore, StoredState};
+use crate::store::{Record, SharedStore, StoredState};
 use crate::task::{ClientTask, Command};
 use crate::{
     Config, Consistency, Credentials, Cursors, GroupIds, HistoryQuery, Inbox, MessagePage,
     OutgoingMessage, Recipient, RequestError, RestError, SendError, SendReceipt,
 };
+
+/// How many announcements of commits a listener may lag behind. It then reads everything again.
+const COMMITS_BUFFERED: usize = 128;
 
 /// Creates a user account.
 ///
@@ -42,11 +45,11 @@ pub async fn register(config: &Config, user: &UserId, password: &str) -> Result<
 /// ```no_run
 /// # async fn example()
 /// # -> Result<(), Box<dyn std::error::Error>> {
-/// let config = client::Config::new(vec!["127.0.0.1:7400".parse()?], std::fs::read("ca.pem")?);
+/// let config = synod_client::Config::new(vec!["127.0.0.1:7400".parse()?], std::fs::read("ca.pem")?);
 /// let alice = chat::UserId::parse("alice")?;
-/// client::register(&config, &alice, "a long password").await?;
-/// let credentials = client::login(&config, &alice, "a long password", "laptop").await?;
-/// let (client, inbox) = client::Client::connect(config, credentials)?;
+/// synod_client::register(&config, &alice, "a long password").await?;
+/// let credentials = synod_client::login(&config, &alice, "a long password", "laptop").await?;
+/// let (client, inbox) = synod_client::Client::connect(config, credentials)?;
 /// # Ok(())
 /// # }
 /// ```
@@ -80,6 +83,8 @@ pub struct Client {
     pub(crate) has_store: bool,
     pub(crate) send_timeout: Duration,
     pub(crate) backup: Arc<crate::key_backup::KeyBackupSignals>,
+    /// Names each conversation whose stored state changes. `None` stands for any conversation.
+    pub(crate) commits: broadcast::Sender<Option<ConversationId>>,
 }
 
 /// The result of a submitted message. Resolves when the cluster has stored the message or the
@@ -154,8 +159,12 @@ impl Client {
         };
         let has_store = store.is_some();
         let send_timeout = config.send_timeout;
-        let task = ClientTask::new(core, connector, requests, items, credentials_tx)
-            .with_store(store, last_ticket);
+        let commits = broadcast::Sender::new(COMMITS_BUFFERED);
+        let task = ClientTask::new(core, connector, requests, items, credentials_tx).with_store(
+            store,
+            last_ticket,
+            commits.clone(),
+        );
         let client = Client {
             user,
             commands,
@@ -164,6 +173,7 @@ impl Client {
             has_store,
             send_timeout,
             backup: Arc::default(),
+            commits,
         };
         let task = task.with_encryption(client.rest.clone(), client.backup.clone());
         tokio::spawn(task.run());
@@ -246,12 +256,12 @@ impl Client {
     /// A message that keeps its id is stored once, however often it is sent:
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # async fn example(client: synod_client::Client, bob: synod_client::Recipient)
     /// # -> Result<(), Box<dyn std::error::Error>> {
-    /// use client::{OutgoingMessage, SendError};
+    /// use synod_client::{OutgoingMessage, SendError};
     ///
     /// let mut message = OutgoingMessage::text(bob, "Your order has shipped.");
-    /// message.message_id = Some(client::new_message_id());
+    /// message.message_id = Some(synod_client::new_message_id());
     /// let receipt = match client.send_message(message.clone()).await {
     ///     Err(SendError::Unknown) => client.send_message(message).await?,
     ///     result => result?,
@@ -279,9 +289,9 @@ impl Client {
     ///
     /// # Examples
     /// ```no_run
-    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # async fn example(client: synod_client::Client, bob: synod_client::Recipient)
     /// # -> Result<(), Box<dyn std::error::Error>> {
-    /// use client::OutgoingMessage;
+    /// use synod_client::OutgoingMessage;
     ///
     /// let first = client.submit(OutgoingMessage::text(bob.clone(), "one"))?;
     /// let second = client.submit(OutgoingMessage::text(bob, "two"))?;
@@ -290,13 +300,14 @@ impl Client {
     /// # }
     /// ```
     pub fn submit(&self, message: OutgoingMessage) -> Result<SendFuture, SendError> {
-        self.queue_send(message, None)
+        self.queue_send(message, None, Vec::new())
     }
 
     pub(crate) fn queue_send(
         &self,
         message: OutgoingMessage,
         durable: Option<oneshot::Sender<()>>,
+        records: Vec<Record>,
     ) -> Result<SendFuture, SendError> {
         let conversation = message.to.conversation(&self.user);
         let message_id = message.message_id.unwrap_or_else(entropy::new_message_id);
@@ -305,7 +316,7 @@ impl Client {
         let request = SendRequest { tag: 0, to, order: None, predecessor: None, message_id, body };
         let (reply, response) = oneshot::channel();
         let request = Box::new(request);
-        let command = Command::Send { conversation, request, reply, durable };
+        let command = Command::Send { conversation, request, reply, durable, records };
         self.commands.try_send(command).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => SendError::OutboxFull,
             mpsc::error::TrySendError::Closed(_) => SendError::Stopped,
@@ -333,7 +344,7 @@ impl Client {
         let confirmation = Confirmation { seq, read };
         let (reply, response) = oneshot::channel();
         let command = Command::Confirm { conversation, reached: confirmation, reply: Some(reply) };
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        self.command(command).await?;
         response.await.unwrap_or(Err(RequestError::Stopped))
     }
 
@@ -348,7 +359,7 @@ impl Client {
         number: u64,
     ) -> Result<(), RequestError> {
         let command = Command::ConfirmChanges { conversation, number };
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)
+        self.command(command).await
     }
 
     /// Subscribes to the presence of `users`, replacing the previous list. The [`Inbox`] yields
@@ -363,7 +374,7 @@ impl Client {
             let problem = frames::Problem { code, detail, ..frames::Problem::default() };
             return Err(RequestError::Refused(problem));
         }
-        self.commands.send(Command::Watch(users)).await.map_err(|_| RequestError::Stopped)
+        self.command(Command::Watch(users)).await
     }
 
     /// Reads a page of a conversation's history from the cluster.
@@ -376,10 +387,10 @@ impl Client {
     /// Read a conversation from its start:
     ///
     /// ```no_run
-    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # async fn example(client: synod_client::Client, bob: synod_client::Recipient)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// use chat::Seq;
-    /// use client::{Consistency, HistoryQuery};
+    /// use synod_client::{Consistency, HistoryQuery};
     ///
     /// let mut query = HistoryQuery {
     ///     conversation: bob,
@@ -433,7 +444,7 @@ impl Client {
         };
         let (reply, response) = oneshot::channel();
         let command = Command::ReadHistory { query: Box::new(query), reply };
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        self.command(command).await?;
         response.await.unwrap_or(Err(RequestError::Stopped))
     }
 
@@ -445,11 +456,11 @@ impl Client {
     ///
     /// # Examples
     /// ```no_run
-    /// # async fn example(client: client::Client)
+    /// # async fn example(client: synod_client::Client)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let members = [chat::UserId::parse("bob")?, chat::UserId::parse("carol")?];
     /// let created = client.create_group(None, "Hiking", &members, true).await?;
-    /// client.send(client::Recipient::Group(created.group), "Welcome!").await?;
+    /// client.send(synod_client::Recipient::Group(created.group), "Welcome!").await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -651,6 +662,11 @@ impl Client {
         // Fails only if the task has already stopped.
         let _ = self.commands.send(Command::Stop).await;
         self.commands.closed().await;
+    }
+
+    /// Passes a command to the client's task.
+    pub(crate) async fn command(&self, command: Command) -> Result<(), RequestError> {
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)
     }
 
     fn rest(&self) -> Result<&RestClient, RestError> {

@@ -45,6 +45,8 @@ pub struct Config {
     /// The PEM-encoded certificates of the CAs that sign the nodes' certificates. No other CA is
     /// trusted.
     pub ca_pem: Vec<u8>,
+    /// Whether to trust the CAs of the operating system in place of `ca_pem`. Off by default.
+    pub trusts_system_cas: bool,
     /// The transport protocol to connect with.
     pub transport: Transport,
     /// How long to retry a send before it fails with a [`SendError`](crate::SendError). Progress
@@ -85,6 +87,7 @@ impl Config {
             host_names: BTreeMap::new(),
             discover_nodes: true,
             ca_pem,
+            trusts_system_cas: false,
             transport: Transport::default(),
             send_timeout: DEFAULT_SEND_TIMEOUT,
             request_timeout: DEFAULT_REQUEST_TIMEOUT,
@@ -101,8 +104,12 @@ impl Config {
     /// # Errors
     /// [`RestError::InvalidConfig`] if the CA certificates are invalid.
     pub fn tls(&self) -> Result<ClientTls, RestError> {
-        let tls = ClientTls::from_ca_pem(&self.ca_pem)
-            .map_err(|error| RestError::InvalidConfig(error.to_string()))?;
+        let tls = if self.trusts_system_cas {
+            ClientTls::from_system()
+        } else {
+            ClientTls::from_ca_pem(&self.ca_pem)
+        };
+        let tls = tls.map_err(|error| RestError::InvalidConfig(error.to_string()))?;
         Ok(tls.with_hosts(self.host_names.clone()))
     }
 }

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, FutureExt as _, join_all, select_ok};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 use transport::http::{Client, Method};
-use transport::web_transport_cert::CertificateHash;
+use transport::tls::CertificateHash;
 use transport::{DialError, Encoding, FramedConnection};
 
 use crate::rest::RestClient;
@@ -25,7 +25,7 @@ const ADDRESSES_PER_HOST_MAX: usize = 4;
 
 /// How long QUIC is tried before WebSocket is tried in parallel. Dropped UDP packets cause no
 /// error, so only a timer can trigger the fallback.
-const QUIC_HEAD_START: Duration = Duration::from_millis(400);
+pub(crate) const QUIC_HEAD_START: Duration = Duration::from_millis(400);
 
 /// The network operations that a client needs. Implement it to run a client over a custom or
 /// simulated network.

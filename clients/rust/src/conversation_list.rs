@@ -1,21 +1,15 @@
-//! The user's conversation list: its pages, entries and changes, the unread total, threads, and the
-//! user's own flags on conversations.
-
-mod window;
+//! The user's conversation list: its pages, entries and changes, the unread total, and threads.
 
 use api_types::conversations::{Conversation, ConversationPage, UnreadTotal};
 use api_types::messages::{HistoryPage, Message, MessageBatch};
-use chat::{CanonicalId, ConversationId, UserId};
+use chat::{CanonicalId, ConversationId};
 use proto::ProblemCode;
-use transport::http::Method;
 
 use crate::rest::encode_segment;
 use crate::{Client, RestError, conversation_ids};
 
-pub use window::ConversationList;
-
-/// Selects conversations by their flags. A field that is `None` selects both values.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// Selects conversations. A field that is not set selects all.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConversationFilter {
     /// Whether the user has pinned the conversation.
     pub pinned: Option<bool>,
@@ -23,22 +17,17 @@ pub struct ConversationFilter {
     pub archived: Option<bool>,
     /// Whether it has unread messages, or is marked as unread.
     pub unread: Option<bool>,
+    /// A label that the application's backend has put on the group.
+    pub tag: Option<String>,
 }
 
-impl ConversationFilter {
-    fn matches(self, entry: &Conversation) -> bool {
-        self.pinned.is_none_or(|pinned| pinned == entry.pinned)
-            && self.archived.is_none_or(|archived| archived == entry.archived)
-            && self.unread.is_none_or(|unread| unread == (entry.unread > 0 || entry.marked_unread))
-    }
-}
-
-pub(crate) fn page_path(filter: ConversationFilter, after: Option<&str>, limit: u32) -> String {
+pub(crate) fn page_path(filter: &ConversationFilter, after: Option<&str>, limit: u32) -> String {
     let mut path = format!("/v1/conversations?limit={limit}");
-    let ConversationFilter { pinned, archived, unread } = filter;
+    let ConversationFilter { pinned, archived, unread, tag } = filter;
     for (name, value) in [("pinned", pinned), ("archived", archived), ("unread", unread)] {
         path.extend(value.map(|value| format!("&{name}={value}")));
     }
+    path.extend(tag.as_ref().map(|tag| format!("&tag={}", encode_segment(tag))));
     path.extend(after.map(|after| format!("&after={}", encode_segment(after))));
     path
 }
@@ -52,13 +41,13 @@ pub(crate) fn is_gone(code: ProblemCode) -> bool {
 impl Client {
     /// Returns a page of at most `limit` (up to 100) conversations, most recently active first. For
     /// the next page, pass its `next_after` as `after`. With a filter, a page before the last can be
-    /// short or empty. [`ConversationList`] keeps such pages up to date.
+    /// short or empty. `Messenger` keeps such pages up to date.
     ///
     /// A device with encryption keys also joins the MLS groups of the entries that are encrypted,
     /// and omits a last message that has plaintext there.
     pub async fn conversations(
         &self,
-        filter: ConversationFilter,
+        filter: &ConversationFilter,
         after: Option<&str>,
         limit: u32,
     ) -> Result<ConversationPage, RestError> {
@@ -91,7 +80,7 @@ impl Client {
         Ok(Some(entry))
     }
 
-    async fn fetch_entries(&self, path: &str) -> Result<ConversationPage, RestError> {
+    pub(crate) async fn fetch_entries(&self, path: &str) -> Result<ConversationPage, RestError> {
         let mut page: ConversationPage = self.fetch_json(path).await?;
         for entry in page.conversations.iter_mut().chain(&mut page.hidden) {
             conversation_ids::check_entry(entry, &self.user, None)?;
@@ -148,33 +137,5 @@ impl Client {
     async fn is_unauthenticated(&self, message: &Message) -> bool {
         let Ok(id) = message.conversation_id.parse() else { return true };
         conversation_ids::is_plaintext(message) && self.is_known_encrypted(id).await
-    }
-
-    /// Pins a conversation on all of the user's devices, or unpins it.
-    pub async fn set_pinned(&self, id: ConversationId, pinned: bool) -> Result<(), RestError> {
-        self.put_or_delete(&format!("/v1/conversations/{id}/pin"), pinned).await
-    }
-
-    /// Archives a conversation on all of the user's devices, or takes it out of the archive.
-    pub async fn set_archived(&self, id: ConversationId, archived: bool) -> Result<(), RestError> {
-        self.put_or_delete(&format!("/v1/conversations/{id}/archive"), archived).await
-    }
-
-    /// Removes another user's reaction. Allowed for a group's admins and owners.
-    pub async fn remove_reaction(
-        &self,
-        message: CanonicalId,
-        user: &UserId,
-    ) -> Result<(), RestError> {
-        let user = encode_segment(user.as_str());
-        self.put_or_delete(&format!("/v1/messages/{message}/reactions/{user}"), false).await
-    }
-
-    async fn put_or_delete(&self, path: &str, is_put: bool) -> Result<(), RestError> {
-        let method = &if is_put { Method::PUT } else { Method::DELETE };
-        let response = self.with_token(|rest, token| async move {
-            rest.request_json(method.clone(), path, Some(&token), None).await
-        });
-        response.await.map(drop)
     }
 }

@@ -21,6 +21,7 @@ mod changes;
 mod confirmations;
 mod connections;
 mod delivery;
+mod device;
 mod encryption;
 mod frame_limits;
 mod frames;
@@ -74,6 +75,8 @@ pub(crate) struct Core {
     discover_nodes: bool,
     /// Whether to ask nodes for heads in place of a long backlog.
     skip_backlog: bool,
+    /// Whether the user is away from the application.
+    is_in_background: bool,
     /// The configured host names, as `host:port`.
     configured_hosts: Vec<String>,
     /// The node addresses that the cluster last advertised, unresolved.
@@ -119,6 +122,7 @@ impl Core {
                 .iter()
                 .map(|(address, host)| format!("{host}:{}", address.port()))
                 .collect(),
+            is_in_background: false,
             advertised_addresses: Vec::new(),
             resolving: false,
             delivery: DeliveryTracker::new(credentials.device),
@@ -176,6 +180,22 @@ impl Core {
             self.flush(now);
             true
         }
+    }
+
+    /// Takes a message out of the outbox, unless the cluster may have it. Returns whether it did.
+    pub(crate) fn discard(&mut self, now: Duration, ticket: Ticket) -> bool {
+        let Some(completion) = self.outbox.discard(ticket) else { return false };
+        self.finish_send(now, Some(completion));
+        self.record(Record::RefusalDismissed { ticket });
+        self.flush(now);
+        true
+    }
+
+    /// Returns the seq up to which a conversation's messages have arrived in order, and so were
+    /// decrypted if they can be. `None` means that the node has nothing more to deliver.
+    pub(crate) fn decrypted_up_to(&self, conversation: ConversationId) -> Option<Seq> {
+        const ANY: Seq = Seq(u64::MAX);
+        Some(self.clamp_to_decrypted(conversation, ANY)).filter(|seq| *seq != ANY)
     }
 
     /// Confirms messages as delivered or read. Without a ticket, the result is not reported.

@@ -66,7 +66,7 @@ async fn scan_list(client: &WeakClient) -> Option<()> {
     let mut retry_delay = RETRY_DELAY_MIN;
     while !scan.is_finished {
         sleep(STEP_INTERVAL).await;
-        let path = page_path(ConversationFilter::default(), scan.after.as_deref(), PAGE_SIZE)
+        let path = page_path(&ConversationFilter::default(), scan.after.as_deref(), PAGE_SIZE)
             + "&encrypted=true";
         let result = client.upgrade()?.fetch_json::<ConversationPage>(&path).await;
         let page = match result {

@@ -31,7 +31,7 @@ impl Client {
         let conversation = to.conversation(&self.user);
         let to = to.clone().into();
         let command = Command::Keys(KeysCommand::IsEncrypted { conversation, to, reply });
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        self.command(command).await?;
         result.await.map_err(|_| RequestError::Stopped)
     }
 
@@ -101,7 +101,7 @@ impl Client {
     ///
     /// # Examples
     /// ```no_run
-    /// # async fn example(client: client::Client, bob: client::Recipient)
+    /// # async fn example(client: synod_client::Client, bob: synod_client::Recipient)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// client.encrypt(bob.clone()).await?;
     /// client.send(bob, "The cluster cannot read this.").await?;
@@ -167,7 +167,7 @@ impl Client {
             })
         }));
         let command = Command::Keys(KeysCommand::Access(access));
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        self.command(command).await?;
         result.await.map_err(|_| RequestError::Stopped)
     }
 
@@ -180,7 +180,7 @@ impl Client {
     ) -> Result<(), RequestError> {
         let (durable, is_durable) = oneshot::channel();
         let command = Command::Keys(KeysCommand::Commit { records, events, durable });
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        self.command(command).await?;
         is_durable.await.map_err(|_| RequestError::Stopped)
     }
 

@@ -54,6 +54,8 @@ impl SendError {
     /// The problem code of a message that was waiting for keys when the application called
     /// [`Client::cancel_encryption`](crate::Client::cancel_encryption).
     pub const ENCRYPTION_CANCELLED: &str = "encryption_cancelled";
+    /// The problem code of a message that the application took out of the outbox.
+    pub const DISCARDED: &str = "discarded";
 
     /// Returns the problem code of a permanent refusal, such as
     /// [`ProblemCode::PostingNotAllowed`], if this version of the client knows it.

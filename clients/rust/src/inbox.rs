@@ -59,9 +59,9 @@ impl Inbox {
     /// Process what arrived while the device was offline:
     ///
     /// ```no_run
-    /// # async fn example(mut inbox: client::Inbox)
+    /// # async fn example(mut inbox: synod_client::Inbox)
     /// # -> Result<(), Box<dyn std::error::Error>> {
-    /// use client::ClientEvent;
+    /// use synod_client::ClientEvent;
     ///
     /// while let Some(event) = inbox.next().await {
     ///     match event {

@@ -1,6 +1,14 @@
 //! The Rust client for Synod. It sends and receives each message exactly once and in order, across
 //! connection and node failures.
 //!
+//! The crate has two levels:
+//!
+//! - **[`Messenger`] is for applications and bots.** It starts from a URL and a directory, works
+//!   offline, sends files, and keeps timelines and the conversation list up to date. The Kotlin, Swift
+//!   and Python packages are this API. Start with the module [`messenger`].
+//! - [`Client`] is the connection underneath. It hands over raw events and pages, and needs no store.
+//!   Use it for load generators, test harnesses and relays. The rest of this page describes it.
+//!
 //! [`Client::connect`] spawns one task that owns the connection, and returns a [`Client`] for
 //! requests and an [`Inbox`] of [`ClientEvent`]s. A message is retried on one node after another,
 //! under the same message id, until it is stored or the send timeout expires. A [`SendError`] says
@@ -10,7 +18,7 @@
 //!
 //! ```no_run
 //! use chat::UserId;
-//! use client::{Client, ClientEvent, Config, Recipient, login};
+//! use synod_client::{Client, ClientEvent, Config, Recipient, login};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -47,6 +55,11 @@
 //! performs the actions that it returns. The keys and the rules of end-to-end encryption are in the
 //! crate `e2ee`, which the TypeScript SDK runs too.
 
+#![cfg_attr(
+    not(feature = "sqlite"),
+    expect(dead_code, reason = "only `Messenger` uses some parts")
+)]
+
 mod admin;
 mod changes;
 mod client;
@@ -62,6 +75,8 @@ mod error;
 mod inbox;
 mod key_backup;
 mod message;
+#[cfg(feature = "sqlite")]
+pub mod messenger;
 mod persistence;
 mod relations;
 mod rest;
@@ -80,7 +95,7 @@ pub use chat::InstallationId;
 pub use client::{Client, SendFuture, login, register};
 pub use config::{Config, Credentials, DEFAULT_REQUEST_TIMEOUT, DEFAULT_SEND_TIMEOUT, Transport};
 pub use connector::{Connector, dial};
-pub use conversation_list::{ConversationFilter, ConversationList};
+pub use conversation_list::ConversationFilter;
 pub use e2ee::backup::InvalidRecoveryKey;
 pub use e2ee::{
     ApprovalCode, EncryptionRefusal, EncryptionStatus, IdentityStatus, NewDevice, RecoveryKey,
@@ -94,6 +109,8 @@ pub use message::{
     ChannelHead, ClientEvent, Consistency, Cursors, GroupIds, HistoryQuery, MessagePage,
     OutgoingMessage, Recipient, SendReceipt,
 };
+#[cfg(feature = "sqlite")]
+pub use messenger::Messenger;
 pub use persistence::StartError;
 pub use search::{SearchHit, SearchResults};
 pub use token_callback::{TokenCallback, login_with_token};

@@ -181,13 +181,24 @@ pub enum ClientEvent {
     /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
     /// already arrived, or after 30 s without an update. An empty text withdraws it.
     Partial(frames::Partial),
+    /// Another member has started or stopped typing. A member who goes on typing repeats it every
+    /// few seconds.
+    Typing {
+        /// The conversation in which they type.
+        conversation: ConversationId,
+        /// The member.
+        user: UserId,
+        /// False if they have stopped.
+        is_typing: bool,
+    },
     /// This user is a member of a new group, which has no message yet. The event may be repeated.
     NewGroup {
         /// The group's conversation.
         conversation: ConversationId,
     },
     /// The user pinned, archived or muted a conversation, or undid that, on any device, or read it
-    /// on another one. [`ConversationList::refresh`](crate::ConversationList::refresh) applies it.
+    /// on another one.
+    /// [`Client::conversation_changes`](crate::Client::conversation_changes) returns the new entry.
     ListChanged {
         /// The conversation, or `None` if the node may have dropped such news.
         conversation: Option<ConversationId>,

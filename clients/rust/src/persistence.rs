@@ -13,8 +13,8 @@ use crate::client::{Client, LoadedStore, SendFuture};
 use crate::connector::{Connector, NetworkConnector};
 use crate::rest::RestClient;
 use crate::store::{
-    OutboxMessage, RefusedMessage, SharedStore, Store, StoreError, StoreOwner, StoredConversation,
-    StoredPage, StoredSecret,
+    OutboxMessage, Record, RefusedMessage, SharedStore, Store, StoreError, StoreOwner,
+    StoredConversation, StoredPage, StoredSecret,
 };
 use crate::task::StoreQuery;
 use crate::{
@@ -57,11 +57,11 @@ impl Client {
     /// With the feature `sqlite`:
     ///
     /// ```no_run
-    /// # async fn example(config: client::Config, credentials: client::Credentials)
+    /// # async fn example(config: synod_client::Config, credentials: synod_client::Credentials)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// # #[cfg(feature = "sqlite")] {
-    /// use client::store::SqliteStore;
-    /// use client::{Client, OutgoingMessage, Recipient};
+    /// use synod_client::store::SqliteStore;
+    /// use synod_client::{Client, OutgoingMessage, Recipient};
     ///
     /// let store = SqliteStore::open("alice.db".as_ref())?;
     /// let (client, inbox) = Client::connect_with_store(config, credentials, Box::new(store))?;
@@ -103,7 +103,7 @@ impl Client {
         Client::start_with_store(config, credentials, connector, None, store)
     }
 
-    fn start_with_store(
+    pub(crate) fn start_with_store(
         config: &Config,
         credentials: Credentials,
         connector: Arc<dyn Connector>,
@@ -133,11 +133,20 @@ impl Client {
     /// - [`SendError::Unknown`] if the store failed. The message may be in the outbox after a
     ///   restart.
     pub async fn enqueue(&self, message: OutgoingMessage) -> Result<SendFuture, SendError> {
+        self.enqueue_with(message, Vec::new()).await
+    }
+
+    /// Like [`Client::enqueue`], and writes `records` in the same transaction.
+    pub(crate) async fn enqueue_with(
+        &self,
+        message: OutgoingMessage,
+        records: Vec<Record>,
+    ) -> Result<SendFuture, SendError> {
         if !self.has_store {
             return Err(SendError::Stopped);
         }
         let (durable, is_durable) = oneshot::channel();
-        let future = self.queue_send(message, Some(durable))?;
+        let future = self.queue_send(message, Some(durable), records)?;
         match is_durable.await {
             Ok(()) => Ok(future),
             // The send completed instead: the outbox was full, the client stopped, or the store

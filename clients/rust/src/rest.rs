@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use transport::http::{Client, Method, Response};
 use transport::{Certainty, DialError};
 
-pub(crate) use self::response::parse_credentials;
+pub(crate) use self::response::{parse, parse_credentials};
 use crate::{Config, Credentials, RestError};
 
 /// Delay after the first round over all nodes. Doubles up to [`BACKOFF_MAX`].
@@ -47,12 +47,22 @@ pub(crate) struct RestClient {
 
 /// One REST request. `idempotent` means that repeating it is harmless enough to retry after an
 /// unknown outcome.
-struct RestRequest<'a> {
-    method: Method,
-    path: String,
-    bearer: Option<&'a str>,
-    body: Option<Bytes>,
-    idempotent: bool,
+#[derive(Clone)]
+pub(crate) struct RestRequest<'a> {
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    pub(crate) bearer: Option<&'a str>,
+    pub(crate) headers: Vec<(&'static str, String)>,
+    pub(crate) body: Option<Bytes>,
+    pub(crate) idempotent: bool,
+}
+
+impl<'a> RestRequest<'a> {
+    /// Returns an idempotent request without a body.
+    pub(crate) fn new(method: Method, path: impl Into<String>, bearer: Option<&'a str>) -> Self {
+        let path = path.into();
+        RestRequest { method, path, bearer, headers: Vec::new(), body: None, idempotent: true }
+    }
 }
 
 /// The outcome of sending a request to one node.
@@ -162,8 +172,7 @@ impl RestClient {
     pub(crate) async fn logout(&self, access: &str) -> Result<(), RestError> {
         let path = "/v1/sessions/current".to_owned();
         let bearer = Some(access);
-        let request =
-            RestRequest { method: Method::DELETE, path, bearer, body: None, idempotent: true };
+        let request = RestRequest::new(Method::DELETE, path, bearer);
         match self.execute(request).await {
             // The session has already ended, possibly through an earlier attempt.
             Err(error) if error.ends_session() => Ok(()),
@@ -273,8 +282,7 @@ impl RestClient {
     ) -> Result<T, RestError> {
         let path = path.to_owned();
         let bearer = Some(access);
-        let request =
-            RestRequest { method: Method::GET, path, bearer, body: None, idempotent: true };
+        let request = RestRequest::new(Method::GET, path, bearer);
         response::parse(&self.execute(request).await?)
     }
 
@@ -287,7 +295,7 @@ impl RestClient {
     ) -> Result<T, RestError> {
         let path = path.to_owned();
         let body = Some(lines);
-        let request = RestRequest { method: Method::POST, path, bearer, body, idempotent: true };
+        let request = RestRequest { body, ..RestRequest::new(Method::POST, path, bearer) };
         response::parse(&self.execute(request).await?)
     }
 
@@ -303,7 +311,7 @@ impl RestClient {
         body: Option<Value>,
     ) -> Result<Value, RestError> {
         let body = body.map(|body| Bytes::from(body.to_string()));
-        let request = RestRequest { method, path: path.to_owned(), bearer, body, idempotent: true };
+        let request = RestRequest { body, ..RestRequest::new(method, path, bearer) };
         let response_body = match self.execute_with_retries(&request).await {
             (Err(RestError::Refused { problem, .. }), Some(lost))
                 if request.method != Method::GET =>
@@ -311,7 +319,7 @@ impl RestClient {
                 let detail = format!("{lost}; the retry was refused: {}", problem.detail);
                 return Err(RestError::Unknown(detail));
             }
-            (response_body, _) => response_body?,
+            (response, _) => response?.body,
         };
         if response_body.is_empty() {
             return Ok(Value::Null);
@@ -327,8 +335,7 @@ impl RestClient {
         bearer: Option<&str>,
     ) -> Result<String, RestError> {
         let path = path.to_owned();
-        let request =
-            RestRequest { method: Method::GET, path, bearer, body: None, idempotent: true };
+        let request = RestRequest::new(Method::GET, path, bearer);
         let page = self.execute(request).await?;
         String::from_utf8(page.into())
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
@@ -352,7 +359,7 @@ impl RestClient {
         let (head, mut chunks) = request.await.map_err(unavailable)?.into_parts();
         if !head.status.is_success() {
             let body = chunks.try_next().await.map_err(unavailable)?.unwrap_or_default();
-            return response::success_body(Response {
+            return response::check_status(Response {
                 status: head.status.as_u16(),
                 headers: head.headers,
                 body,
@@ -367,7 +374,12 @@ impl RestClient {
 
     /// Sends the request with failover, and returns the body of a successful response.
     async fn execute(&self, request: RestRequest<'_>) -> Result<Bytes, RestError> {
-        self.execute_with_retries(&request).await.0
+        Ok(self.exchange(&request).await?.body)
+    }
+
+    /// Sends the request with failover, and returns the response if it has a status of success.
+    pub(crate) async fn exchange(&self, request: &RestRequest<'_>) -> Result<Response, RestError> {
+        self.execute_with_retries(request).await.0
     }
 
     /// Tries the nodes in rounds until one gives a final response. With that response, also returns
@@ -375,7 +387,7 @@ impl RestClient {
     async fn execute_with_retries(
         &self,
         request: &RestRequest<'_>,
-    ) -> (Result<Bytes, RestError>, Option<String>) {
+    ) -> (Result<Response, RestError>, Option<String>) {
         let deadline = Instant::now() + self.timeout;
         let mut backoff = BACKOFF_INITIAL;
         let mut unknown = None;
@@ -393,7 +405,7 @@ impl RestClient {
                         if tried > 0 {
                             self.prefer(node);
                         }
-                        return (response::success_body(response), unknown);
+                        return (response::check_status(response), unknown);
                     }
                     AttemptOutcome::NotExecuted(detail) => detail,
                     AttemptOutcome::Overloaded(detail, retry_after) => {
@@ -424,9 +436,11 @@ impl RestClient {
     }
 
     async fn attempt(&self, request: &RestRequest<'_>, node: SocketAddr) -> AttemptOutcome {
-        let method = request.method.clone();
-        let body = request.body.clone();
-        let result = self.http.request(method, node, &request.path, request.bearer, body).await;
+        let RestRequest { method, path, bearer, headers, body, .. } = request;
+        let result = self
+            .http
+            .request_with_headers(method.clone(), node, path, *bearer, headers, body.clone())
+            .await;
         match result {
             Ok(response) => match response.status {
                 429 | 503 => {
@@ -458,7 +472,7 @@ fn post<'a>(
     idempotent: bool,
 ) -> RestRequest<'a> {
     let body = Some(Bytes::from(serde_json::to_vec(&body).expect("a request is valid JSON")));
-    RestRequest { method: Method::POST, path: path.to_owned(), bearer, body, idempotent }
+    RestRequest { body, idempotent, ..RestRequest::new(Method::POST, path, bearer) }
 }
 
 fn user_ids(members: &[UserId]) -> Vec<Name> {

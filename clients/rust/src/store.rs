@@ -40,6 +40,8 @@ pub use memory::MemoryStore;
 pub(crate) use shared::SharedStore;
 #[cfg(feature = "sqlite")]
 pub use sqlite::SqliteStore;
+#[cfg(feature = "sqlite")]
+pub(crate) use sqlite::snapshot::ConversationSnapshot;
 
 /// How many of a conversation's latest seqs are stored: months of a busy conversation. Older
 /// messages must be read from the cluster. A conversation with a decrypted message has no limit.
@@ -140,6 +142,11 @@ pub enum Record {
         /// The reason for the refusal.
         problem: Box<Problem>,
     },
+    /// Removes a message from the list of refused messages.
+    RefusalDismissed {
+        /// The ticket that it had in the outbox.
+        ticket: u64,
+    },
     /// Stores a message received from a node. It may be new, a duplicate, or a more recent version
     /// of a stored one.
     Message(Box<frames::Message>),
@@ -236,6 +243,36 @@ pub enum Record {
     /// Deletes a conversation's messages, cursors, skipped range and order counter. Its outbox
     /// messages and secrets remain.
     ResetConversation(ConversationId),
+    /// Writes or deletes a value that the store does not interpret, such as a draft or an entry of
+    /// the conversation list. See [`Store::values`].
+    Value {
+        /// The value's name, in ASCII.
+        key: String,
+        /// The new value. `None` deletes it.
+        value: Option<Vec<u8>>,
+    },
+}
+
+impl Record {
+    /// Returns the conversation whose messages, cursors or outbox the record may change, if it names
+    /// one.
+    pub(crate) fn conversation(&self) -> Option<ConversationId> {
+        match self {
+            Record::Queued { conversation, .. }
+            | Record::ChannelHead { conversation, .. }
+            | Record::Expired { conversation, .. }
+            | Record::Cursors { conversation, .. }
+            | Record::Skipped { conversation, .. }
+            | Record::DeliveryStatus { conversation, .. }
+            | Record::ResetConversation(conversation) => Some(*conversation),
+            Record::Secret { conversation, .. } => *conversation,
+            Record::Sent { receipt, .. } => Some(receipt.conversation),
+            Record::Restored { id, .. } => Some(id.conversation),
+            Record::Message(message) => ConversationId::from_bytes(&message.conversation).ok(),
+            Record::Change(change) => ConversationId::from_bytes(&change.conversation).ok(),
+            _ => None,
+        }
+    }
 }
 
 /// The state that a client loads from its store at startup.
@@ -503,6 +540,28 @@ pub trait Store: Send + 'static {
     /// # Errors
     /// [`StoreError`] if the store cannot be read.
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError>;
+
+    /// Returns the `limit` most recent messages of all conversations, newest first.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store cannot be read.
+    fn newest_messages(&mut self, limit: usize) -> Result<Vec<frames::Message>, StoreError>;
+
+    /// Returns the counters and cursors of a conversation. They are all zero if none are stored.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store cannot be read.
+    fn progress(
+        &mut self,
+        conversation: ConversationId,
+    ) -> Result<ConversationProgress, StoreError>;
+
+    /// Returns each [`Record::Value`] whose key starts with `prefix`, as `(key, value)` in
+    /// ascending order of key.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store cannot be read.
+    fn values(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError>;
 
     /// Returns the outbox, in send order.
     ///

@@ -11,12 +11,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{ConversationId, UserId};
+use chat::{ConversationId, Seq, UserId};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use proto::frame::{ClientFrame, SendRequest, encode_client_frame};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use transport::{CloseReason, DialError, FramedConnection, Retry, TransportError};
 
@@ -28,7 +28,7 @@ use crate::{
     ClientEvent, Credentials, Cursors, MessagePage, RequestError, RestError, SendError, SendReceipt,
 };
 
-use crate::store::{SharedStore, StoreError};
+use crate::store::{Record, SharedStore, StoreError};
 
 use connections::{ConnectionEvent, ConnectionPool};
 use keys::KeyRequestSet;
@@ -48,7 +48,27 @@ pub(crate) enum Command {
         reply: oneshot::Sender<Result<SendReceipt, SendError>>,
         /// Signalled when the message is durable in the store.
         durable: Option<oneshot::Sender<()>>,
+        /// Written in the same transaction as the message, and only if the outbox accepts it.
+        records: Vec<Record>,
     },
+    /// Takes a message out of the outbox if it was never sent. Replies whether it did.
+    Discard {
+        ticket: Ticket,
+        reply: oneshot::Sender<bool>,
+    },
+    /// Writes records to the store, without an fsync.
+    Write(Vec<Record>),
+    /// See [`Core::decrypted_up_to`].
+    DecryptedUpTo {
+        conversation: ConversationId,
+        reply: oneshot::Sender<Option<Seq>>,
+    },
+    Typing {
+        conversation: ConversationId,
+        is_typing: bool,
+    },
+    SetBackground(bool),
+    Reconnect,
     /// A read from the store.
     QueryStore(StoreQuery),
     Confirm {
@@ -134,13 +154,14 @@ impl ClientTask {
         }
     }
 
-    /// Sets the store. New tickets continue after `last_ticket`.
+    /// Sets the store, and where its commits are announced. New tickets continue after `last_ticket`.
     pub(crate) fn with_store(
         mut self,
         store: Option<SharedStore>,
         last_ticket: Ticket,
+        commits: broadcast::Sender<Option<ConversationId>>,
     ) -> ClientTask {
-        self.store_writer = StoreWriter::new(store);
+        self.store_writer = StoreWriter::new(store, commits);
         self.last_ticket = last_ticket;
         self
     }
@@ -236,14 +257,28 @@ impl ClientTask {
     fn handle_command(&mut self, command: Command) {
         let now = self.now();
         match command {
-            Command::Send { conversation, request, reply, durable } => {
+            Command::Send { conversation, request, reply, durable, records } => {
                 let ticket = self.register_reply(PendingReply::Sent(reply));
                 let accepted = self.core.send(now, ticket, conversation, *request);
+                records.into_iter().filter(|_| accepted).for_each(|it| self.core.record(it));
                 // If the message was not accepted, the caller sees the channel close.
                 if let Some(durable) = durable.filter(|_| accepted) {
                     self.store_writer.notify_when_durable(durable);
                 }
             }
+            Command::Discard { ticket, reply } => {
+                // A send error means that the caller has stopped waiting.
+                let _ = reply.send(self.core.discard(now, ticket));
+            }
+            Command::Write(records) => records.into_iter().for_each(|it| self.core.record(it)),
+            Command::DecryptedUpTo { conversation, reply } => {
+                let _ = reply.send(self.core.decrypted_up_to(conversation));
+            }
+            Command::Typing { conversation, is_typing } => {
+                self.core.set_typing(conversation, is_typing);
+            }
+            Command::SetBackground(background) => self.core.set_background(now, background),
+            Command::Reconnect => self.core.reconnect(now),
             Command::QueryStore(query) => self.store_writer.enqueue_query(query),
             Command::Confirm { conversation, reached, reply } => {
                 let ticket = reply.map(|reply| self.register_reply(PendingReply::Confirmed(reply)));
@@ -461,17 +496,23 @@ impl ClientTask {
     }
 
     /// Persists the last records, closes the connections, and delivers the remaining events while
-    /// the application still receives them.
+    /// the application still receives them. The inbox ends only after the store is closed and the
+    /// nodes have been told.
     async fn shut_down(mut self) {
         self.commands.close();
         self.persist().await;
         self.connections.close_all(CloseReason::Normal).await;
-        let Some(events) = self.events else { return };
-        while let Some(event) = self.core.poll_incoming() {
+        let remaining = Vec::from_iter(std::iter::from_fn(|| self.core.poll_incoming()));
+        let events = self.events.take();
+        let closing = self.connections.take_closing();
+        drop(self);
+        let Some(events) = events else { return };
+        for event in remaining {
             if events.send(event).await.is_err() {
                 return;
             }
         }
+        futures::future::join_all(closing).await;
     }
 }
 

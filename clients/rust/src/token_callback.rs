@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_types::accounts::SessionList;
 use base64::Engine as _;
@@ -39,19 +40,34 @@ impl TokenCallback {
         }))
     }
 
-    /// Fetches a token and asks the cluster for its user and device, which must be those of `old`.
-    /// `rest` must send `installation`.
+    /// Calls the function, and gives it `timeout` to answer.
+    pub(crate) async fn fetch(&self, timeout: Duration) -> Result<String, RestError> {
+        let fetched = tokio::time::timeout(timeout, (self.0)()).await;
+        fetched
+            .unwrap_or_else(|_| Err("it timed out".to_owned()))
+            .map_err(|error| RestError::Unavailable(format!("the token callback failed: {error}")))
+    }
+
+    /// Fetches a token, and returns its session as [`Credentials::of_jwt`] does.
     pub(crate) async fn credentials(
         &self,
         rest: &RestClient,
         installation: Option<&InstallationId>,
         old: Option<&Credentials>,
     ) -> Result<Credentials, RestError> {
-        let fetched = tokio::time::timeout(rest.timeout(), (self.0)()).await;
-        let access_token =
-            fetched.unwrap_or_else(|_| Err("it timed out".to_owned())).map_err(|error| {
-                RestError::Unavailable(format!("the token callback failed: {error}"))
-            })?;
+        Credentials::of_jwt(self.fetch(rest.timeout()).await?, rest, installation, old).await
+    }
+}
+
+impl Credentials {
+    /// Asks the cluster for the user and the device of a token, which must be those of `old`.
+    /// `rest` must send `installation`.
+    pub(crate) async fn of_jwt(
+        access_token: String,
+        rest: &RestClient,
+        installation: Option<&InstallationId>,
+        old: Option<&Credentials>,
+    ) -> Result<Credentials, RestError> {
         let list: SessionList = rest.fetch_json(&access_token, "/v1/sessions").await?;
         let current = list.sessions.iter().find(|session| session.current);
         let device = current.and_then(|session| session.device_id.parse().ok());
@@ -97,12 +113,12 @@ fn read_claims(token: &str, user: Option<&str>) -> Option<(UserId, Timestamp)> {
 ///
 /// # Examples
 /// ```no_run
-/// # async fn example(mut config: client::Config)
+/// # async fn example(mut config: synod_client::Config)
 /// # -> Result<(), Box<dyn std::error::Error>> {
 /// # async fn fetch_jwt_from_backend() -> std::io::Result<String> { Ok(String::new()) }
-/// config.token_callback = Some(client::TokenCallback::new(fetch_jwt_from_backend));
-/// let credentials = client::login_with_token(&config).await?;
-/// let (client, inbox) = client::Client::connect(config, credentials)?;
+/// config.token_callback = Some(synod_client::TokenCallback::new(fetch_jwt_from_backend));
+/// let credentials = synod_client::login_with_token(&config).await?;
+/// let (client, inbox) = synod_client::Client::connect(config, credentials)?;
 /// # Ok(())
 /// # }
 /// ```

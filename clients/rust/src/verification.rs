@@ -276,7 +276,7 @@ impl Client {
     async fn wait_until_published(&self) -> Result<(), IdentityError> {
         let (reply, result) = oneshot::channel();
         let command = Command::Keys(KeysCommand::AwaitPublished(reply));
-        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        self.command(command).await?;
         match tokio::time::timeout(self.send_timeout, result).await {
             Ok(result) => result.map_err(|_| RequestError::Stopped)?,
             Err(_) => Err(IdentityError::NotPublished),

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, GroupId, Seq, UserId};
-use client::store::MemoryStore;
-use client::{
-    ChannelHead, Client, ClientEvent, Config, Connector, Consistency, Credentials, HistoryQuery,
-    Inbox, OutgoingMessage, Recipient, RestError, Retry,
-};
 use futures::future::BoxFuture;
 use proto::ProblemCode;
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames::{self, sent};
+use synod_client::store::MemoryStore;
+use synod_client::{
+    ChannelHead, Client, ClientEvent, Config, Connector, Consistency, Credentials, HistoryQuery,
+    Inbox, OutgoingMessage, Recipient, RestError, Retry,
+};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use transport::{DialError, FramedConnection, memory_connection};

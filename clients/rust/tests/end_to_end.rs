@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, Seq, UserId};
-use client::{
-    Client, ClientEvent, Config, Connector, Consistency, Credentials, HistoryQuery, Inbox,
-    OutgoingMessage, Recipient, RestError,
-};
 use futures::future::BoxFuture;
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames;
+use synod_client::{
+    Client, ClientEvent, Config, Connector, Consistency, Credentials, HistoryQuery, Inbox,
+    OutgoingMessage, Recipient, RestError,
+};
 use tokio::time::{sleep, timeout};
 use transport::{DialError, FrameWriter, FramedConnection, memory_connection};
 
@@ -375,7 +375,7 @@ async fn stop_closes_the_inbox_and_fails_later_sends() {
     client.send(Recipient::User(user("bob")), "first").await.expect("stored");
     client.stop().await;
     let refused = client.send(Recipient::User(user("bob")), "second").await;
-    assert_eq!(refused, Err(client::SendError::Stopped));
+    assert_eq!(refused, Err(synod_client::SendError::Stopped));
     let drained = timeout(TEST_TIMEOUT, async { while inbox.next().await.is_some() {} }).await;
     assert!(drained.is_ok(), "the stream ends");
 }

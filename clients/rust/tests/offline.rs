@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{ConversationId, DeviceId, Seq, UserId};
-use client::store::{
+use futures::future::BoxFuture;
+use synod_client::store::{
     ChainHead, CommitMode, MemoryStore, OutboxMessage, Record, RefusedMessage, Store, StoreError,
     StoreOwner, StoredConversation, StoredPage, StoredState,
 };
-use client::{
+use synod_client::{
     Client, ClientEvent, Config, Connector, Credentials, Inbox, OutgoingMessage, Recipient,
     RequestError, RestError, SendError, StartError,
 };
-use futures::future::BoxFuture;
 use tokio::time::timeout;
 use transport::{DialError, FramedConnection};
 
@@ -151,7 +151,7 @@ impl Store for FullDiskStore {
     fn secrets(
         &mut self,
         conversation: ConversationId,
-    ) -> Result<Vec<client::store::StoredSecret>, StoreError> {
+    ) -> Result<Vec<synod_client::store::StoredSecret>, StoreError> {
         self.0.secrets(conversation)
     }
 
@@ -194,7 +194,7 @@ impl Store for FullDiskStore {
 
     fn marked(
         &mut self,
-        mark: client::store::KeyBackupMark,
+        mark: synod_client::store::KeyBackupMark,
         limit: usize,
     ) -> Result<Vec<chat::CanonicalId>, StoreError> {
         self.0.marked(mark, limit)
@@ -202,6 +202,21 @@ impl Store for FullDiskStore {
 
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {
         self.0.conversations()
+    }
+
+    fn newest_messages(&mut self, limit: usize) -> Result<Vec<proto::frames::Message>, StoreError> {
+        self.0.newest_messages(limit)
+    }
+
+    fn progress(
+        &mut self,
+        id: ConversationId,
+    ) -> Result<synod_client::store::ConversationProgress, StoreError> {
+        self.0.progress(id)
+    }
+
+    fn values(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+        self.0.values(prefix)
     }
 
     fn pending(&mut self) -> Result<Vec<OutboxMessage>, StoreError> {

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{DeviceId, UserId};
-use client::{
-    Client, ClientEvent, Config, Credentials, Recipient, RestError, SendError, Transport,
-};
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames;
+use synod_client::{
+    Client, ClientEvent, Config, Credentials, Recipient, RestError, SendError, Transport,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

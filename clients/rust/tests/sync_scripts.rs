@@ -9,14 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, GroupId, MessageId, Seq, UserId};
-use client::store::{MemoryStore, Store};
-use client::{
-    Client, ClientEvent, Config, Consistency, Credentials, HistoryQuery, Inbox, OutgoingMessage,
-    Recipient,
-};
 use futures::FutureExt as _;
 use proto::frame::{ClientFrame, ServerFrame, decode_client_frame, encode_server_frame};
 use proto::frames::{self, change_kind::Kind, sent};
+use synod_client::messenger::{
+    ItemContent, Messenger, NewMessage, Peer, Subscription, TimelineItem, TimelineStatus,
+};
+use synod_client::store::{MemoryStore, Store};
+use synod_client::{
+    Client, ClientEvent, Config, Consistency, Credentials, HistoryQuery, Inbox, OutgoingMessage,
+    Recipient,
+};
 use tokio::sync::mpsc;
 use transport::FramedConnection;
 
@@ -47,7 +50,7 @@ async fn scripts_hold_with_the_sqlite_store() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         Box::new(move || {
             let path = directory.path().join("store");
-            Box::new(client::store::SqliteStore::open(&path).expect("the store opens"))
+            Box::new(synod_client::store::SqliteStore::open(&path).expect("the store opens"))
         })
     })
     .await;
@@ -92,7 +95,9 @@ fn number(word: &str) -> u64 {
 /// A running client.
 struct Device {
     client: Client,
-    inbox: Inbox,
+    /// The step `open` hands it to the screen's messenger.
+    inbox: Option<Inbox>,
+    screen: Option<Screen>,
     dials: mpsc::Receiver<FramedConnection>,
 }
 
@@ -112,7 +117,39 @@ impl Device {
         let (client, inbox) =
             Client::connect_with_connector_and_store(&config, credentials, connector, store)
                 .expect("the client starts");
-        Device { client, inbox, dials }
+        Device { client, inbox: Some(inbox), screen: None, dials }
+    }
+
+    async fn open(&mut self) {
+        let inbox = self.inbox.take().expect("the conversation is not open yet");
+        let messenger = Messenger::attach(self.client.clone(), inbox).await.expect("it runs");
+        let updates = messenger.timeline(&Peer::group("team"), 50).expect("valid").subscribe();
+        self.screen = Some(Screen { messenger, updates, items: Vec::new(), typing: Vec::new() });
+    }
+
+    fn screen(&mut self) -> &mut Screen {
+        self.screen.as_mut().expect("this step needs `open` first")
+    }
+
+    async fn enqueue(&self, text: &str) {
+        if let Some(screen) = &self.screen {
+            let message = NewMessage { message_id: Some(text.into()), ..NewMessage::text(text) };
+            let messages = screen.messenger.messages();
+            messages.enqueue(&Peer::group("team"), message).await.expect("the queue has room");
+        } else {
+            let mut message = OutgoingMessage::text(Recipient::Group(team()), text);
+            message.message_id = Some(MessageId::parse(text).expect("valid"));
+            drop(self.client.enqueue(message).await.expect("the outbox has room"));
+        }
+    }
+
+    /// Returns when the client has released its store.
+    async fn stop(&mut self) {
+        if let Some(screen) = &self.screen {
+            screen.messenger.stop().await;
+        }
+        self.client.stop().await;
+        while next_event(&mut self.inbox).await.is_some() {}
     }
 
     async fn messages(&self) -> Vec<frames::Message> {
@@ -132,6 +169,46 @@ impl Device {
     }
 }
 
+async fn next_event(inbox: &mut Option<Inbox>) -> Option<ClientEvent> {
+    inbox.as_mut()?.next().await
+}
+
+/// The timeline of the conversation, as an application builds it from diffs.
+struct Screen {
+    messenger: Messenger,
+    updates: Subscription<TimelineItem, TimelineStatus>,
+    items: Vec<TimelineItem>,
+    typing: Vec<String>,
+}
+
+impl Screen {
+    /// It reads updates only when a script looks, so it is also a slow listener.
+    fn refresh(&mut self) -> &Screen {
+        while let Some(Some(update)) = self.updates.next().now_or_never() {
+            update.diffs.into_iter().for_each(|diff| diff.apply(&mut self.items));
+            self.typing = update.status.typing;
+        }
+        self
+    }
+}
+
+fn describe_row(item: &TimelineItem) -> String {
+    match &item.content {
+        ItemContent::Stored { message } => {
+            let deleted = if message.is_deleted { "(deleted)" } else { "" };
+            let mut parts = vec![format!("{}:{}{deleted}", message.seq, message.text)];
+            parts.extend(message.reactions.iter().map(|reaction| reaction.text.clone()));
+            parts.join("+")
+        }
+        ItemContent::Outgoing { message } if message.failure.is_some() => {
+            format!("failed:{}", message.text)
+        }
+        ItemContent::Outgoing { message } => format!("queued:{}", message.text),
+        ItemContent::Partial { text, .. } => format!("partial:{text}"),
+        other => format!("{other:?}"),
+    }
+}
+
 /// The node that a script plays.
 #[derive(Default)]
 struct ScriptedNode {
@@ -147,6 +224,7 @@ struct ScriptedNode {
     delivered: u64,
     read: u64,
     confirmed_change: u64,
+    is_in_background: bool,
 }
 
 impl ScriptedNode {
@@ -176,11 +254,15 @@ impl ScriptedNode {
 
     async fn on_request(&mut self, request: ClientFrame) {
         let response = match request {
-            ClientFrame::Hello(_) => ServerFrame::Welcome(frames::Welcome {
-                resume: "token".into(),
-                reset: std::mem::take(&mut self.reset),
-                ..Default::default()
-            }),
+            ClientFrame::Hello(hello) => {
+                self.is_in_background = hello.background;
+                ServerFrame::Welcome(frames::Welcome {
+                    resume: "token".into(),
+                    reset: std::mem::take(&mut self.reset),
+                    ..Default::default()
+                })
+            }
+            ClientFrame::SetBackground(mode) => return self.is_in_background = mode.background,
             ClientFrame::Ping(ping) => ServerFrame::Pong(frames::Pong { tag: ping.tag }),
             ClientFrame::Confirm(confirm) => {
                 self.delivered = self.delivered.max(confirm.seq);
@@ -248,6 +330,22 @@ impl ScriptedNode {
             }),
             ["caught-up"] => ServerFrame::CaughtUp(frames::CaughtUp {}),
             ["left"] => ServerFrame::Left(frames::Left { conversation }),
+            ["typing", state] => ServerFrame::Typing(frames::Typing {
+                conversation,
+                user: "bob".into(),
+                on: state == "on",
+            }),
+            ["partial", id, text] => ServerFrame::Partial(frames::Partial {
+                conversation,
+                user: "bob".into(),
+                message_id: id.into(),
+                text: text.into(),
+            }),
+            ["cleared", seq] => ServerFrame::EntryChanged(frames::EntryChanged {
+                conversation,
+                marked_unread: false,
+                cleared_up_to: Some(number(seq)),
+            }),
             ["change", position, ref kind @ ..] => {
                 let change = frames::Change {
                     conversation,
@@ -364,9 +462,17 @@ impl Replay {
             }
             ["send", text] => {
                 self.node.own_ids.insert(text.into());
-                let mut message = OutgoingMessage::text(Recipient::Group(team()), text);
-                message.message_id = Some(MessageId::parse(text).expect("valid"));
-                drop(self.device.client.enqueue(message).await.expect("the outbox has room"));
+                self.device.enqueue(text).await;
+            }
+            ["open"] => self.device.open().await,
+            ["retry", id] => {
+                self.device.screen().messenger.messages().retry(id).await.expect("it was refused");
+            }
+            ["discard", id] => {
+                self.device.screen().messenger.messages().discard(id).await.expect("it runs");
+            }
+            ["background", state] => {
+                self.device.screen().messenger.set_background(state == "on").await;
             }
             ["read", seq] => {
                 let client = self.device.client.clone();
@@ -376,9 +482,7 @@ impl Replay {
             ["load-older"] => self.device.load_older().await,
             ["restart"] => {
                 self.node.disconnect();
-                self.device.client.stop().await;
-                // The inbox ends when the client has released its store.
-                while self.device.inbox.next().await.is_some() {}
+                self.device.stop().await;
                 self.device = Device::start((self.open_store)());
             }
             ["wait", seconds] => self.run_for(Duration::from_secs(number(seconds))).await,
@@ -438,7 +542,7 @@ impl Replay {
                         end = end.max(tokio::time::Instant::now() + STEP_TIME);
                     }
                 }
-                Some(event) = self.device.inbox.next() => match event {
+                Some(event) = next_event(&mut self.device.inbox) => match event {
                     ClientEvent::Message(message) => self.events.push(message.seq.to_string()),
                     ClientEvent::Left { .. } => self.events.push("left".into()),
                     _ => {}
@@ -466,6 +570,9 @@ impl Replay {
                 let (delivered, read) = conversations[0].status;
                 vec![delivered.0.to_string(), read.0.to_string()]
             }
+            "screen" => self.device.screen().refresh().items.iter().map(describe_row).collect(),
+            "typing" => self.device.screen().refresh().typing.clone(),
+            "background" => vec![if self.node.is_in_background { "on" } else { "off" }.into()],
             "events" => std::mem::take(&mut self.events),
             "confirmed" => {
                 let positions = [self.node.delivered, self.node.read, self.node.confirmed_change];

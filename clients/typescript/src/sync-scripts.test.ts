@@ -40,6 +40,7 @@ class ScriptedNode {
   readonly ownIds = new Set<string>()
   #lastOrder = 0n
   readonly confirmed = { delivered: 0, read: 0, change: 0 }
+  isInBackground = false
 
   accept(): connection.Connection {
     if (!this.isOnline) throw new Error('the node is offline')
@@ -103,7 +104,11 @@ class ScriptedNode {
     const tag = 'tag' in request ? BigInt(request.tag) : 0n
     const { confirmed } = this
     switch (request.type) {
+      case 'background':
+        this.isInBackground = request.background
+        break
       case 'hello':
+        this.isInBackground = Boolean(request.background)
         return this.write({
           case: 'welcome',
           value: { node: 1n, resume: 'token', reset: this.resetAt !== undefined },
@@ -161,6 +166,15 @@ class ScriptedNode {
         return { case: 'caughtUp', value: {} }
       case 'left':
         return { case: 'left', value: { conversation } }
+      case 'typing':
+        return { case: 'typing', value: { conversation, user: 'bob', on: first === 'on' } }
+      case 'partial':
+        return {
+          case: 'partial',
+          value: { conversation, user: 'bob', messageId: first, text: second },
+        }
+      case 'cleared':
+        return { case: 'entryChanged', value: { conversation, clearedUpTo: BigInt(first) } }
       case 'change': {
         const number = BigInt(first)
         const kind = changeKind(words.slice(1))
@@ -262,6 +276,18 @@ class Replay {
         this.node.ownIds.add(first)
         await this.client.enqueue(TEAM, first, { messageId: first })
         break
+      // This client has no lower layer to test, so its timeline is always open.
+      case 'open':
+        break
+      case 'retry':
+        await this.client.messages.retry(first)
+        break
+      case 'discard':
+        await this.client.messages.discard(first)
+        break
+      case 'background':
+        this.client.setBackground(first === 'on')
+        break
       case 'read':
         this.client.inbox.markRead({ conversation: ID, seq: Number(first) })
         break
@@ -324,6 +350,18 @@ class Replay {
         const row = await store.conversation(ID)
         return [row?.deliveredToAll, row?.readByAll]
       }
+      case 'screen': {
+        const { messages, pending, partials } = this.#timeline.getSnapshot()
+        return [
+          ...messages.map(describeMessage),
+          ...pending.map(({ status, text }) => `${status === 'failed' ? status : 'queued'}:${text}`),
+          ...partials.map(({ text }) => `partial:${text}`),
+        ]
+      }
+      case 'typing':
+        return this.#timeline.getSnapshot().typing
+      case 'background':
+        return [this.node.isInBackground ? 'on' : 'off']
       case 'events':
         return this.#events.splice(0)
       case 'confirmed':

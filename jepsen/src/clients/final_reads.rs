@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use chat::Seq;
 use checkers::{DeviceRef, Expectations, MessageEntry, OpKind, OpTransport, OpValue, ReadLevel};
-use client::{Client, Consistency, HistoryQuery, MessagePage, Recipient};
 use futures::future::{join, join_all};
 use futures::{StreamExt as _, stream};
+use synod_client::{Client, Consistency, HistoryQuery, MessagePage, Recipient};
 use tokio::time::{Instant, sleep};
 
 use super::assets;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checkers::{OpKind, OpTransport, OpValue};
-use client::{Certainty, RestError};
+use synod_client::{Certainty, RestError};
 use tokio::time::sleep;
 
 use super::native::NativeClient;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use chat::{MessageId, Seq};
 use checkers::{OpKind, OpTransport, OpValue, payload_hash};
-use client::store::MemoryStore;
-use client::{
+use parking_lot::Mutex;
+use synod_client::store::MemoryStore;
+use synod_client::{
     Certainty, Client, ClientEvent, OutgoingMessage, RequestError, SendError, SendFuture,
     SendReceipt,
 };
-use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -220,6 +220,7 @@ impl NativeClient {
             | ClientEvent::MessagesSkipped { .. }
             | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
+            | ClientEvent::Typing { .. }
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
             | ClientEvent::VerificationChanged { .. }

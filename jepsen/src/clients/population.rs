@@ -2,7 +2,7 @@
 //! Names include the seed, so that a cluster can be reused across runs.
 
 use chat::{ConversationId, GroupId, UserId};
-use client::{Credentials, Recipient};
+use synod_client::{Credentials, Recipient};
 
 use crate::rng::SeededRng;
 use crate::scenario::Workload;

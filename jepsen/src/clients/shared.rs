@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use chat::ConversationId;
 use checkers::{ConversationRef, DeviceRef, MessageEntry, UserRef, payload_hash};
-use client::{Config, Credentials, EncryptionStatus, Transport, UnreadableReason};
 use proto::frames;
 use serde::{Deserialize, Serialize};
+use synod_client::{Config, Credentials, EncryptionStatus, Transport, UnreadableReason};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use transport::{ClientTls, http};

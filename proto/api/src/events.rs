@@ -1,8 +1,9 @@
 //! The event feed and webhooks. The node writes events itself, so that custom data stays unchanged.
 
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "openapi")]
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
-use utoipa::{IntoParams, PartialSchema, ToSchema};
+use utoipa::{IntoParams, ToSchema};
 
 use crate::admin_users::User;
 use crate::conversations::ConversationKind;
@@ -34,7 +35,8 @@ pub struct EventQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventType(pub String);
 
-impl PartialSchema for EventType {
+#[cfg(feature = "openapi")]
+impl utoipa::PartialSchema for EventType {
     fn schema() -> RefOr<Schema> {
         let names = chat::EventType::ALL.map(chat::EventType::name);
         let schema = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(names));
@@ -42,6 +44,7 @@ impl PartialSchema for EventType {
     }
 }
 
+#[cfg(feature = "openapi")]
 impl ToSchema for EventType {}
 
 /// Something that happened in the cluster.

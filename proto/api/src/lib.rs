@@ -13,6 +13,9 @@
 //! After changing a type, run `SYNOD_REWRITE=1 cargo test -p api -p operator docs` to update the
 //! documents in `docs/`.
 
+#[cfg(not(feature = "openapi"))]
+extern crate no_openapi as utoipa;
+
 pub mod accounts;
 pub mod admin_users;
 pub mod assets;

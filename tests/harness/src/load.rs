@@ -7,13 +7,13 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use chat::{ConversationId, Seq, UserId};
-use client::{
-    Client, Config, Consistency, Credentials, HistoryQuery, OutgoingMessage, Recipient,
-    RequestError, RestError, SendError, SendReceipt,
-};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use synod_client::{
+    Client, Config, Consistency, Credentials, HistoryQuery, OutgoingMessage, Recipient,
+    RequestError, RestError, SendError, SendReceipt,
+};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -37,14 +37,14 @@ pub fn user(name: &str) -> UserId {
     UserId::parse(name).expect("a valid user id")
 }
 
-/// Like [`client::register`], for a busy machine: retries for [`TEST_TIMEOUT`], and repeats a request
+/// Like [`synod_client::register`], for a busy machine: retries for [`TEST_TIMEOUT`], and repeats a request
 /// whose outcome is unknown.
 pub async fn register(config: &Config, name: &UserId, password: &str) -> Result<(), RestError> {
     let config = Config { request_timeout: TEST_TIMEOUT, ..config.clone() };
     let deadline = Instant::now() + TEST_TIMEOUT;
     let mut may_exist = false;
     loop {
-        match Box::pin(client::register(&config, name, password)).await {
+        match Box::pin(synod_client::register(&config, name, password)).await {
             Err(RestError::Unknown(_)) if Instant::now() < deadline => may_exist = true,
             Err(RestError::Refused { status: 409, .. }) if may_exist => return Ok(()),
             result => return result,
@@ -52,7 +52,7 @@ pub async fn register(config: &Config, name: &UserId, password: &str) -> Result<
     }
 }
 
-/// Like [`client::login`], for a busy machine: retries for [`TEST_TIMEOUT`].
+/// Like [`synod_client::login`], for a busy machine: retries for [`TEST_TIMEOUT`].
 pub async fn login(
     config: &Config,
     name: &UserId,
@@ -60,7 +60,7 @@ pub async fn login(
     device_name: &str,
 ) -> Result<Credentials, RestError> {
     let config = Config { request_timeout: TEST_TIMEOUT, ..config.clone() };
-    Box::pin(client::login(&config, name, password, device_name)).await
+    Box::pin(synod_client::login(&config, name, password, device_name)).await
 }
 
 /// The messages that one sender sent, with their receipts.
@@ -407,7 +407,7 @@ async fn run_receiver(config: Config, pair: usize, seqs: mpsc::Sender<u64>) {
     let credentials = login(&config, &name, PASSWORD, "listener").await.expect("the user exists");
     let (client, mut inbox) = Client::connect(config, credentials).expect("a valid config");
     while let Some(event) = inbox.next().await {
-        if let client::ClientEvent::Message(message) = event
+        if let synod_client::ClientEvent::Message(message) = event
             && seqs.send(message.seq).is_err()
         {
             break;

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use chat::{ConversationId, DeviceId, UserId};
-use client::store::SqliteStore;
-use client::{Client, Config, Credentials, Inbox};
 use serde_json::Value;
+use synod_client::store::SqliteStore;
+use synod_client::{Client, Config, Credentials, Inbox};
 
 type BoxError = Box<dyn std::error::Error>;
 

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use chat::{ConversationId, DeviceId, MessageId, Seq, UserId};
-use client::simulation::{Output, SimulatedClient};
-use client::{ClientEvent, Config, Credentials};
 use proto::frame::decode_server_frame;
+use synod_client::simulation::{Output, SimulatedClient};
+use synod_client::{ClientEvent, Config, Credentials};
 
 use crate::device::CONN_ID_STRIDE;
 use crate::network::{DeviceEvent, NodeEvent, SimNetwork, Time};

@@ -2,7 +2,6 @@
 //! drained bodies, and requests that no handler sees.
 
 use std::{
-    any::Any,
     fmt::Debug,
     future::poll_fn,
     net::IpAddr,
@@ -12,7 +11,9 @@ use std::{
 };
 
 use hyper_util::rt::TokioExecutor;
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Sleep, sleep_until};
+
+use crate::connection::ConnectionMeter;
 
 /// A connection's task yields after reading this much, so that it is charged before it reads more.
 const BYTES_PER_YIELD: usize = 32 << 10;
@@ -22,17 +23,6 @@ const BYTES_PER_YIELD: usize = 32 << 10;
 pub trait ConnectionMeters: Debug + Send + Sync {
     /// Returns the meter for a connection from `address`.
     fn open(&self, address: IpAddr) -> Arc<dyn ConnectionMeter>;
-}
-
-/// Measures one HTTP connection. Each of its requests has it as an `Arc<dyn ConnectionMeter>`
-/// extension.
-pub trait ConnectionMeter: Any + Debug + Send + Sync {
-    /// Runs `poll`, one step of one of the connection's tasks, exactly once.
-    fn measure(&self, poll: &mut dyn FnMut());
-
-    /// Returns when to ask again if nothing may be read from the connection now. `read_bytes`
-    /// were read since the last call.
-    fn paused_until(&self, read_bytes: usize) -> Option<Instant>;
 }
 
 /// Polls `future` under `meter`, if there is one.

@@ -33,8 +33,8 @@ use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
 use super::{
-    Error, Limits, ListenerState, count_refusal,
-    meter::{ConnectionMeter, MeteredExecutor, ReadPacer, poll_metered},
+    ConnectionMeter, Error, Limits, ListenerState, count_refusal,
+    meter::{MeteredExecutor, ReadPacer, poll_metered},
     requests::{DrainOnDrop, OpenRequest},
     responses,
     timeouts::HttpStream,

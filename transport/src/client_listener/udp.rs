@@ -3,27 +3,18 @@
 //! `synod/1` is the native protocol. `h3` carries the same framing for browsers, inside a
 //! WebTransport session. 0-RTT data is disabled because it can be replayed.
 
-use std::{
-    io,
-    net::{SocketAddr, UdpSocket},
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::UdpSocket, pin::pin, sync::Arc};
 
 use quinn::{
     Connecting, Endpoint, EndpointConfig, RecvStream, SendStream, ServerConfig, TokioRuntime,
-    TransportConfig, VarInt,
     crypto::rustls::{HandshakeData, QuicServerConfig},
 };
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
     task::yield_now,
     time::{Instant, timeout},
 };
 
 use super::{Limits, ListenerState, TaskGuard, count_refusal, web_transport};
-use crate::connection::SERVER_GRACE_TIMEOUTS;
 use crate::{
     BrowserIdentity, CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection,
     ServerIdentity, TlsError, TransportKind,
@@ -32,45 +23,16 @@ use crate::{
         KEEPALIVE_TIMEOUT, ReaderKind, WriterKind,
         quic::{
             self,
-            session::{CONTROL_STREAMS, WebTransportSession, to_http3_code},
+            session::{WebTransportSession, to_http3_code},
+            settings::transport_config,
         },
         stop::StopSignal,
     },
     tls::{ALPN_H3, ALPN_SYNOD},
 };
 
-/// Requested size of the UDP socket buffers, enough for a few thousand packets while all cores are
-/// busy. The OS may grant less.
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Maximum connection attempts queued for the accept loop.
 const INCOMING_MAX: usize = 1024;
-/// Flow control window for receiving. Together with the send window it bounds the memory of one
-/// connection.
-const RECEIVE_WINDOW_BYTES: u32 = 128 << 10;
-/// Maximum unacknowledged bytes before the writer blocks.
-const SEND_WINDOW_BYTES: u64 = 256 << 10;
-/// Datagram receive buffer. WebTransport requires datagram support, but datagrams are never read,
-/// and new ones replace old ones.
-const DATAGRAM_BYTES: usize = 2 << 10;
-
-/// Returns the QUIC settings used by both client and server: idle timeout, keep-alive interval and
-/// flow control limits. Silence is detected much sooner, by the connection's reader.
-pub(crate) fn transport_config(keepalive_timeout: Duration) -> TransportConfig {
-    let mut config = TransportConfig::default();
-    let idle = keepalive_timeout * (1 + SERVER_GRACE_TIMEOUTS);
-    let idle = idle.try_into().expect("seconds fit into a QUIC idle timeout");
-    config
-        .max_idle_timeout(Some(idle))
-        .keep_alive_interval(Some(keepalive_timeout * 2 / 5))
-        .max_concurrent_bidi_streams(VarInt::from_u32(1))
-        .max_concurrent_uni_streams(VarInt::from_u32(CONTROL_STREAMS))
-        .stream_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES))
-        .send_window(SEND_WINDOW_BYTES)
-        .datagram_receive_buffer_size(Some(DATAGRAM_BYTES));
-    config
-}
-
 const _: () = assert!(
     KEEPALIVE_TIMEOUT.as_secs() == 5,
     "presence relies on detecting a dead client within 5 s"
@@ -89,20 +51,6 @@ pub(super) fn server_config(
         .max_incoming(INCOMING_MAX)
         .migration(true);
     Ok(config)
-}
-
-/// Binds a non-blocking UDP socket with large buffers to absorb bursts.
-pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    // Best effort: a smaller buffer only means more retransmission under load.
-    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
-    let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
-    if address.is_ipv6() {
-        let _ = socket.set_only_v6(false);
-    }
-    socket.bind(&address.into())?;
-    socket.set_nonblocking(true)?;
-    Ok(socket.into())
 }
 
 pub(super) fn endpoint(config: ServerConfig, socket: UdpSocket) -> io::Result<Endpoint> {

@@ -42,7 +42,7 @@ use super::{
 use crate::{
     ConnectionPermit, Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
     connection::{
-        ConnectionTimeouts, ReaderKind, WriterKind,
+        ConnectionTimeouts, KeepAlive, ReaderKind, WriterKind,
         stop::StopSignal,
         websocket::{self, Role, WebSocketIo},
     },
@@ -174,11 +174,11 @@ fn framed_connection(
     params: UpgradeParams,
     permit: &ConnectionPermit,
 ) -> FramedConnection {
-    let UpgradeParams { encoding, client, bearer, device, resume, http_meter } = params;
+    let UpgradeParams { encoding, keepalive, client, bearer, device, resume, http_meter } = params;
     let (io, buffered) = unwrap_io(upgraded);
     let stop = StopSignal::child_of(&state.stop);
     let timeouts = ConnectionTimeouts {
-        keepalive: state.limits.keepalive_timeout,
+        keepalive: keepalive.timeout(state.limits.keepalive_timeout),
         write: state.limits.write_timeout,
     };
     let (reader, mut writer) =
@@ -207,6 +207,7 @@ fn framed_connection(
 /// Connection parameters taken from the upgrade request.
 struct UpgradeParams {
     encoding: Encoding,
+    keepalive: KeepAlive,
     client: SocketAddr,
     bearer: Option<String>,
     device: Option<String>,
@@ -219,8 +220,11 @@ impl UpgradeParams {
         let headers = request.headers();
         let is_http_2 = request.version() == Version::HTTP_2;
         let resume = headers.get(RESUME_HEADER).and_then(|value| value.to_str().ok());
+        let mut query = request.uri().query().unwrap_or_default().split('&');
+        let is_slow = query.any(|pair| pair == "keepalive=slow");
         Self {
             encoding,
+            keepalive: if is_slow { KeepAlive::Slow } else { KeepAlive::Fast },
             client,
             http_meter: request.extensions().get().filter(|_| is_http_2).cloned(),
             bearer: bearer_token(headers),

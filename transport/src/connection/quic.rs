@@ -7,6 +7,7 @@
 //! with one `recvmmsg`. A frame that lies within one packet is returned without copying.
 
 pub(crate) mod session;
+pub(crate) mod settings;
 
 use std::{
     collections::VecDeque,

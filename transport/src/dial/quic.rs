@@ -15,10 +15,9 @@ use tokio::time::timeout;
 use super::{DIAL_TIMEOUT, DialError};
 use crate::{
     ClientTls, Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
-    client_listener::{quic_socket, quic_transport},
     connection::{
         KEEPALIVE_TIMEOUT, ReaderKind, WRITE_TIMEOUT, WriterKind,
-        quic::{self, session::WebTransportSession},
+        quic::{self, session::WebTransportSession, settings},
         stop::StopSignal,
     },
 };
@@ -92,11 +91,17 @@ pub(super) fn connect(
     let crypto = QuicClientConfig::try_from(config)
         .map_err(|error| DialError::Protocol(error.to_string()))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(quic_transport(KEEPALIVE_TIMEOUT)));
+    config.transport_config(Arc::new(settings::transport_config(KEEPALIVE_TIMEOUT)));
     tls.inner.endpoints.connect(config, address, &tls.server_name(address))
 }
 
 impl QuicEndpoints {
+    /// Makes the next connection bind a new socket. An old one closes with its last connection.
+    pub(crate) fn clear(&self) {
+        self.v4.lock().take();
+        self.v6.lock().take();
+    }
+
     fn connect(
         &self,
         config: ClientConfig,
@@ -117,7 +122,7 @@ impl QuicEndpoints {
         } else {
             (Ipv6Addr::UNSPECIFIED, 0).into()
         };
-        let endpoint = quic_socket(local)
+        let endpoint = settings::bind(local)
             .and_then(|socket| {
                 let runtime = Arc::new(TokioRuntime);
                 Endpoint::new(EndpointConfig::default(), None, socket, runtime)

@@ -15,8 +15,8 @@ use super::{
 use crate::{
     ClientTls, FramedConnection,
     connection::quic::session::{WebTransportSession, exchange_settings},
+    tls::CertificateHash,
     tls::browser_config,
-    web_transport_cert::CertificateHash,
 };
 
 /// Connects over WebTransport to a node whose certificate has one of the hashes in `certificates`.

@@ -22,7 +22,7 @@ use super::{DIAL_TIMEOUT, DialError, connect};
 use crate::{
     ClientTls, Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
     connection::{
-        ConnectionTimeouts, ReaderKind, WriterKind,
+        ConnectionTimeouts, KEEPALIVE_TIMEOUT, KeepAlive, ReaderKind, WRITE_TIMEOUT, WriterKind,
         stop::StopSignal,
         websocket::{self, Role, WebSocketIo},
     },
@@ -38,7 +38,22 @@ pub async fn websocket(
     encoding: Encoding,
     bearer: Option<&str>,
 ) -> Result<FramedConnection, DialError> {
-    timeout(DIAL_TIMEOUT, Box::pin(dial(tls, address, encoding, bearer)))
+    websocket_with_keepalive(tls, address, encoding, bearer, KeepAlive::Fast).await
+}
+
+/// Like [`websocket`], with a choice of how often the idle connection is pinged. A node of version
+/// 0.2 ignores the choice, and pings every 2 s.
+///
+/// # Errors
+/// See [`DialError`].
+pub async fn websocket_with_keepalive(
+    tls: &ClientTls,
+    address: SocketAddr,
+    encoding: Encoding,
+    bearer: Option<&str>,
+    keepalive: KeepAlive,
+) -> Result<FramedConnection, DialError> {
+    timeout(DIAL_TIMEOUT, Box::pin(dial(tls, address, encoding, bearer, keepalive)))
         .await
         .map_err(|_| DialError::TimedOut { address })?
 }
@@ -48,6 +63,7 @@ async fn dial(
     address: SocketAddr,
     encoding: Encoding,
     bearer: Option<&str>,
+    keepalive: KeepAlive,
 ) -> Result<FramedConnection, DialError> {
     let stream = connect(tls, address).await?;
     // The kernel must not deliver the requests of an abandoned connection when a partition heals.
@@ -61,7 +77,7 @@ async fn dial(
     // The task ends when the connection is upgraded or fails.
     tokio::spawn(connection.with_upgrades());
     let key = generate_key();
-    let request = upgrade_request(address, encoding, bearer, &key)?;
+    let request = upgrade_request(&tls.host_header(address), encoding, keepalive, bearer, &key)?;
     let response = sender.send_request(request).await.map_err(unreachable)?;
     check_upgrade_response(&response, &key)?;
     let upgraded = hyper::upgrade::on(response).await.map_err(unreachable)?;
@@ -73,7 +89,10 @@ async fn dial(
         &parts.read_buf,
         Role::Client,
         encoding,
-        ConnectionTimeouts::default(),
+        ConnectionTimeouts {
+            keepalive: keepalive.timeout(KEEPALIVE_TIMEOUT),
+            write: WRITE_TIMEOUT,
+        },
         StopSignal::never(),
     );
     Ok(FramedConnection {
@@ -92,8 +111,9 @@ async fn dial(
 }
 
 fn upgrade_request(
-    address: SocketAddr,
+    host: &str,
     encoding: Encoding,
+    keepalive: KeepAlive,
     bearer: Option<&str>,
     key: &str,
 ) -> Result<Request<Empty<Bytes>>, DialError> {
@@ -101,10 +121,11 @@ fn upgrade_request(
         Encoding::Binary => "/chat?encoding=binary",
         Encoding::Text => "/chat?encoding=text",
     };
+    let option = if keepalive == KeepAlive::Slow { "&keepalive=slow" } else { "" };
     let mut request = Request::builder()
         .method(Method::GET)
-        .uri(path)
-        .header(HOST, address.to_string())
+        .uri(format!("{path}{option}"))
+        .header(HOST, host)
         .header(CONNECTION, "upgrade")
         .header(UPGRADE, "websocket")
         .header(SEC_WEBSOCKET_VERSION, "13")

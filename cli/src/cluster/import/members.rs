@@ -10,10 +10,10 @@ use std::io::{self, BufRead};
 use api_types::import::{ImportLine, ImportedMembers};
 use chat::limits::CHANNEL_BATCH_MAX;
 use chat::{GroupId, UserId};
-use client::{AdminClient, RestError};
 use common::exit::{Exit, Failure};
 use futures::stream::{self, StreamExt as _};
 use serde::Deserialize;
+use synod_client::{AdminClient, RestError};
 
 use super::{read_line, with_retries};
 

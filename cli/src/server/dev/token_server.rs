@@ -15,10 +15,10 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use chat::UserId;
-use client::AdminClient;
 use common::exit::{Exit, Failure};
 use serde::Deserialize;
 use serde_json::json;
+use synod_client::AdminClient;
 
 #[derive(Deserialize)]
 struct TokenQuery {

@@ -2,13 +2,13 @@
 //! search, verification and the key backup. Each returns the lines to show, not sanitized.
 
 use chat::{CanonicalId, Seq, UserId};
-use client::{
-    Client, EncryptionStatus, KeyBackupError, KeyBackupState, KeyBackupStatus, Recipient,
-    RecoveryKey,
-};
 use common::exit::{Exit, Failure, call_failure, request_failure};
 use proto::frames::Message;
 use proto::time::rfc3339;
+use synod_client::{
+    Client, EncryptionStatus, KeyBackupError, KeyBackupState, KeyBackupStatus, Recipient,
+    RecoveryKey,
+};
 
 use crate::user::encryption::{self, backup_failure};
 use crate::user::input::parse_user;

@@ -1,53 +1,47 @@
 //! The event loop of the full-screen chat UI.
 //!
-//! It handles key presses, incoming events and responses from the cluster one at a time, and
-//! redraws the screen whenever no input is waiting.
+//! It handles key presses and the updates of the client's views one at a time, and redraws the screen
+//! whenever no input is waiting.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use api_types::conversations::UnreadTotal;
-use api_types::groups::{Group, GroupKind};
-use chat::{ConversationId, Seq, UnreadableRanges, UserId};
-use client::{
-    Client, ClientEvent, Consistency, HistoryQuery, Inbox, MessagePage, OutgoingMessage, Recipient,
-    RequestError, RestError, SendError,
-};
-use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
+use chat::{Seq, Timestamp};
+use common::exit::{CommandResult, Exit, Failure};
 use common::signals::ShutdownSignals;
 use common::style::{self, Painter};
-use futures::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
-use proto::frames::{Change, Message, change_kind::Kind};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use futures::future::{LocalBoxFuture, OptionFuture};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use synod_client::messenger::{
+    ConnectionState, ConversationKind, Event, Events, GroupDetails, ItemContent, Messenger,
+    NewMessage, Peer, Presence, Subscription, Timeline, TimelineItem, TimelineStatus, UnreadTotal,
+    Update, Watcher,
+};
+use synod_client::{Client, Recipient};
 
 use super::{
     actions::{self, NO_CONVERSATION},
     editor::LineEditor,
     keys::{self, Key},
-    list::{self, ClusterList, ListRows},
+    list::{self, LiveList},
     raw_terminal::{self, RawTerminal},
-    resolve_recipient,
-    transcript::{self, LocalHistory},
+    resolve_recipient, transcript,
     view::{self, ChatPane, ListPane, Pane, UiState},
 };
 use crate::user::encryption;
-use crate::user::session::fatal_event;
+use crate::user::session::check_running;
 use crate::user::verification::{self, VerificationSummary};
 
-/// Messages loaded at once: more than any screen has rows.
-const PAGE_SIZE: u32 = 100;
-/// Concurrent requests to the cluster. A skipped request is made after the next reconnect.
+/// The messages of a timeline. A page of older ones ends in its middle, and half of them are still
+/// more than any screen has rows.
+const PAGE_SIZE: u32 = 200;
+/// Conversations that are loaded at once: about a screen, so that the first one comes quickly.
+const LIST_PAGE_SIZE: u32 = 40;
+/// Concurrent commands that run in the background.
 const REQUESTS_MAX: usize = 16;
-/// Users whose presence is watched. A node refuses more.
-const WATCHED_MAX: usize = 500;
-/// Events within this delay share one reload from the store.
-const RELOAD_DELAY: Duration = Duration::from_millis(20);
-/// How often the store is reloaded while a send or the encryption state is pending.
-const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum time between two updates of the conversation list that events cause.
-const LIST_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay before an update that failed is repeated.
-const LIST_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Users whose presence is watched: half of what a node allows, because the list of the previous
+/// conversation is released a moment later.
+const WATCHED_MAX: usize = 250;
 /// Shown while a command runs in the background.
 const WORKING_NOTICE: &str = "working…";
 /// Output of `/help`. Any input that is not a command is sent as a message.
@@ -71,56 +65,63 @@ const HELP: [&str; 17] = [
     "//…              send a message that starts with /",
 ];
 
-enum ClusterResponse {
-    List(Box<ListUpdate>),
-    /// A history page of the named conversation. The client has already stored its messages.
-    Page(String, Result<MessagePage, RequestError>),
-    Group(Result<Box<Group>, RestError>),
-    /// The output of a command that ran in the background.
+/// The result of work that ran in the background.
+enum Response {
+    Group(Box<GroupDetails>),
+    /// The output of a command.
     Notice(Vec<String>),
+    /// The result shows in a view. If the work has failed, the view says so and tries again.
+    Nothing,
 }
 
-struct ListUpdate {
-    list: ClusterList,
-    /// `None` if only the total was requested.
-    rows: Option<Result<ListRows, RestError>>,
-    total: Result<UnreadTotal, RestError>,
+/// The views of the conversation on screen.
+struct OpenConversation {
+    peer: Peer,
+    timeline: Rc<Timeline>,
+    updates: Subscription<TimelineItem, TimelineStatus>,
+    items: Vec<TimelineItem>,
+    presence: Option<Watcher<Vec<Presence>>>,
 }
 
 struct ChatApp<'a> {
+    /// For the commands that line mode has too.
     client: &'a Client,
+    messenger: &'a Messenger,
     ui: UiState,
-    /// For each conversation, up to which seq all other members have received and read messages.
-    receipts: BTreeMap<ConversationId, (Seq, Seq)>,
-    /// For each conversation, the messages that a member could not decrypt.
-    unreadable: BTreeMap<ConversationId, UnreadableRanges>,
-    /// The seq up to which a read receipt was sent for the open conversation.
-    confirmed_read: Seq,
-    /// The task that sends the latest read receipt.
-    read_receipt: Option<JoinHandle<()>>,
-    /// `None` while a request updates it, so that updates do not overlap.
-    list: Option<ClusterList>,
-    /// The cluster's rows, while a conversation is open.
-    hidden_rows: Option<ListRows>,
-    /// When to update the conversation list and the unread total.
-    update_list_at: Option<Instant>,
-    /// The earliest time for an update that an event causes.
-    list_paused_until: Instant,
-    requests: FuturesUnordered<LocalBoxFuture<'a, ClusterResponse>>,
-    /// When to reload the open conversation from the store.
-    reload_at: Option<Instant>,
+    connection: Watcher<ConnectionState>,
+    unread_total: Watcher<UnreadTotal>,
+    events: Events,
+    /// Pinned conversations come first however old they are, so they are a list of their own.
+    pinned: LiveList,
+    others: LiveList,
+    open: Option<OpenConversation>,
+    requests: FuturesUnordered<LocalBoxFuture<'a, Response>>,
     /// Set when `/encrypt` fails. Input that was typed ahead must be dropped, because it was meant
     /// to be encrypted.
     discard_typeahead: bool,
 }
 
+/// Something that has happened in the client.
+enum Change {
+    Connection(ConnectionState),
+    UnreadTotal(UnreadTotal),
+    Event(Box<Event>),
+    List,
+    Timeline(Box<Update<TimelineItem, TimelineStatus>>),
+    Presence(Vec<Presence>),
+    Response(Response),
+}
+
 /// Runs the UI until the user quits.
-pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -> CommandResult {
+pub(super) async fn run(
+    client: &Client,
+    messenger: &Messenger,
+    with: Option<&str>,
+) -> CommandResult {
     let signals = ShutdownSignals::listen()?;
-    let mut app = ChatApp::new(client).await?;
-    match with {
-        Some(name) => app.open_conversation(name).await?,
-        None => app.show_list().await,
+    let mut app = ChatApp::new(client, messenger)?;
+    if let Some(name) = with {
+        app.open_conversation(name).await?;
     }
     let paint = Painter::detect(&std::io::stdout());
     let failed = |error| Failure::internal(format!("cannot use the terminal: {error}"));
@@ -129,8 +130,6 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -
         if tty.events.is_empty() {
             tty.draw(|frame| view::render(&app.ui, frame, paint)).map_err(failed)?;
         }
-        let reload_at = app.reload_at;
-        let update_at = app.update_list_at.filter(|_| app.list.is_some());
         tokio::select! {
             event = tty.events.recv() => {
                 let Some(event) = event else { return Ok(Exit::Ok) };
@@ -143,32 +142,19 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -
                     tty.discard_typeahead().await.map_err(failed)?;
                 }
             }
-            incoming = inbox.next() => match incoming {
-                Some(incoming) => app.on_incoming(incoming).await?,
-                None => return Err(send_failure(&SendError::Stopped)),
-            },
-            Some(response) = app.requests.next() => app.on_response(response).await,
-            () = sleep_until(reload_at.unwrap_or_else(Instant::now)), if reload_at.is_some() => {
-                app.reload().await;
-            }
-            () = sleep_until(update_at.unwrap_or_else(Instant::now)), if update_at.is_some() => {
-                app.update_list();
-            }
+            change = app.next_change() => app.on_change(change).await?,
             () = signals.graceful.cancelled() => return Ok(Exit::Ok),
         }
     }
 }
 
 impl<'a> ChatApp<'a> {
-    async fn new(client: &'a Client) -> Result<ChatApp<'a>, Failure> {
-        let stored =
-            client.stored_conversations().await.map_err(|error| request_failure(&error))?;
+    fn new(client: &'a Client, messenger: &'a Messenger) -> Result<ChatApp<'a>, Failure> {
+        let pinned = LiveList::open(messenger, Some(true), LIST_PAGE_SIZE)?;
+        let others = LiveList::open(messenger, Some(false), LIST_PAGE_SIZE)?;
         let ui = UiState {
             offline_reason: Some("connecting to a node".to_owned()),
-            pane: Pane::List(ListPane {
-                rows: ListRows { is_local: true, ..ListRows::default() },
-                first: 0,
-            }),
+            pane: Pane::List(ListPane { rows: list::rows(&[&pinned, &others]), first: 0 }),
             unread_total: None,
             new_messages: BTreeMap::new(),
             notice: Vec::new(),
@@ -177,81 +163,138 @@ impl<'a> ChatApp<'a> {
         };
         Ok(ChatApp {
             client,
+            messenger,
             ui,
-            receipts: stored.iter().map(|stored| (stored.conversation, stored.status)).collect(),
-            unreadable: stored.into_iter().map(|it| (it.conversation, it.unreadable)).collect(),
-            confirmed_read: Seq(0),
-            read_receipt: None,
-            list: Some(ClusterList::new()),
-            hidden_rows: None,
-            update_list_at: None,
-            list_paused_until: Instant::now(),
+            connection: messenger.watch_connection(),
+            unread_total: messenger.conversations().watch_unread_total(),
+            events: messenger.events(),
+            pinned,
+            others,
+            open: None,
             requests: FuturesUnordered::new(),
-            reload_at: None,
             discard_typeahead: false,
         })
     }
 
-    /// Shows the conversation list as it is known, and requests its changes from the cluster.
-    async fn show_list(&mut self) {
-        // Offline, only the store knows of the messages that were written since.
-        let rows = self.hidden_rows.take().filter(|_| self.ui.offline_reason.is_none());
-        match (rows, &mut self.ui.pane) {
-            (_, Pane::List(list_pane)) if !list_pane.rows.is_local => list_pane.first = 0,
-            (Some(rows), pane) => *pane = Pane::List(ListPane { rows, first: 0 }),
-            (None, pane) => {
-                *pane = Pane::List(ListPane::default());
-                self.show_local_rows().await;
+    /// Cancel safe.
+    async fn next_change(&mut self) -> Change {
+        let open = self.open.as_mut().map(|open| (&mut open.updates, open.presence.as_mut()));
+        let (timeline, presence) = open.unzip();
+        let timeline = OptionFuture::from(timeline.map(Subscription::next));
+        let presence = OptionFuture::from(presence.flatten().map(Watcher::next));
+        tokio::select! {
+            state = self.connection.next() => Change::Connection(state.unwrap_or(ConnectionState::Stopped)),
+            Some(total) = self.unread_total.next() => Change::UnreadTotal(total),
+            Some(event) = self.events.next() => Change::Event(event.into()),
+            Some(()) = self.pinned.changed() => Change::List,
+            Some(()) = self.others.changed() => Change::List,
+            Some(Some(update)) = timeline => Change::Timeline(update.into()),
+            Some(Some(users)) = presence => Change::Presence(users),
+            Some(response) = self.requests.next() => Change::Response(response),
+        }
+    }
+
+    async fn on_change(&mut self, change: Change) -> Result<(), Failure> {
+        match change {
+            Change::Connection(state) => {
+                check_running(&state)?;
+                let is_online = matches!(state, ConnectionState::Online { .. });
+                let was_offline = self.ui.offline_reason.take().is_some();
+                self.ui.offline_reason = (!is_online).then(|| "connecting to a node".to_owned());
+                if is_online && was_offline {
+                    self.request_members();
+                }
+            }
+            Change::UnreadTotal(total) => self.ui.unread_total = Some(total),
+            Change::Event(event) => self.on_event(*event).await,
+            Change::List => self.show_rows(),
+            Change::Timeline(update) => self.on_timeline_update(*update).await,
+            Change::Presence(users) => {
+                if let Pane::Chat(chat_pane) = &mut self.ui.pane {
+                    let entry =
+                        |it: Presence| (it.user_id, (it.is_online, it.last_seen_ms.map(Timestamp)));
+                    chat_pane.presence = users.into_iter().map(entry).collect();
+                }
+            }
+            Change::Response(Response::Group(group)) => self.set_members(*group),
+            // Appended, so that it does not replace a recovery key that is being shown.
+            Change::Response(Response::Notice(lines)) => {
+                self.ui.notice.retain(|line| line != WORKING_NOTICE);
+                self.ui.notice.extend(lines);
+                self.read_verification().await;
+            }
+            Change::Response(Response::Nothing) => {}
+        }
+        Ok(())
+    }
+
+    async fn on_event(&mut self, event: Event) {
+        let is_open = |peer: &Peer| self.open.as_ref().is_some_and(|open| open.peer == *peer);
+        match event {
+            Event::MessageReceived { message } if !message.is_own && !is_open(&message.peer) => {
+                *self.ui.new_messages.entry(message.peer.id().to_owned()).or_default() += 1;
+            }
+            Event::GroupChanged { conversation_id } => {
+                let id_of = |to: &Recipient| to.conversation(self.client.user()).to_string();
+                if matches!(&self.ui.pane, Pane::Chat(it) if id_of(&it.to) == conversation_id) {
+                    self.request_members();
+                }
+            }
+            Event::VerificationChanged => self.read_verification().await,
+            Event::KeyBackupStopped => {
+                self.ui.notice.push(encryption::BACKUP_STOPPED_NOTICE.to_owned())
+            }
+            _ => {}
+        }
+    }
+
+    fn show_list(&mut self) {
+        self.open = None;
+        self.ui.pane = Pane::List(ListPane::default());
+        self.show_rows();
+    }
+
+    /// Updates the list if it is on screen, and loads more of it before its end comes into view.
+    fn show_rows(&mut self) {
+        let Pane::List(ListPane { rows, first }) = &mut self.ui.pane else { return };
+        *rows = list::rows(&[&self.pinned, &self.others]);
+        *first = (*first).min(rows.summaries.len().saturating_sub(1));
+        if rows.summaries.len() < *first + 2 * style::size().height {
+            let lists = [&self.pinned, &self.others].into_iter();
+            // A list is shared only with a request for more of it.
+            for live in lists.filter(|it| it.status.has_more && Rc::strong_count(&it.list) == 1) {
+                let list = live.list.clone();
+                self.requests.push(Box::pin(async move {
+                    let _ = list.load_more().await;
+                    Response::Nothing
+                }));
             }
         }
-        self.update_list_at = Some(Instant::now());
-    }
-
-    async fn show_local_rows(&mut self) {
-        // Ignore the error: a stopped client reports the reason through its inbox.
-        let rows = list::from_local_store(self.client, self.wanted_rows()).await;
-        if let Pane::List(list_pane) = &mut self.ui.pane {
-            list_pane.rows = rows.unwrap_or_default();
-        }
-    }
-
-    /// Returns how many rows of the list reach to the end of the next screen.
-    fn wanted_rows(&self) -> usize {
-        match &self.ui.pane {
-            Pane::List(list_pane) => list_pane.first + 2 * style::size().height,
-            Pane::Chat(_) => 0,
-        }
-    }
-
-    fn lacks_rows(&self) -> bool {
-        matches!(&self.ui.pane, Pane::List(ListPane { rows, .. })
-            if rows.has_more && rows.summaries.len() < self.wanted_rows())
     }
 
     async fn open_conversation(&mut self, name: &str) -> Result<(), Failure> {
         let to = resolve_recipient(self.client, name).await?;
-        let members =
-            if matches!(to, Recipient::User(_)) { vec![name.to_owned()] } else { Vec::new() };
+        let is_direct = matches!(to, Recipient::User(_));
+        let peer = if is_direct { Peer::user(name) } else { Peer::group(name) };
+        let timeline = self.messenger.timeline(&peer, PAGE_SIZE).map_err(Failure::usage)?;
+        let updates = timeline.subscribe();
+        let timeline = timeline.into();
+        self.open =
+            Some(OpenConversation { peer, timeline, updates, items: Vec::new(), presence: None });
         self.ui.new_messages.remove(name);
-        let pane = Pane::Chat(ChatPane {
+        self.ui.pane = Pane::Chat(ChatPane {
             to,
             id: name.to_owned(),
-            members,
+            members: Vec::from_iter(is_direct.then(|| name.to_owned())),
             channel_size: None,
             presence: BTreeMap::new(),
             entries: Vec::new(),
             page_stack: Vec::new(),
-            last_seq: Seq(0),
             is_encrypted: false,
             verification: VerificationSummary::default(),
         });
-        if let Pane::List(ListPane { rows, .. }) = std::mem::replace(&mut self.ui.pane, pane) {
-            self.hidden_rows = (!rows.is_local).then_some(rows);
-        }
-        self.confirmed_read = Seq(0);
-        self.watch_presence().await;
-        self.request_pane_data();
-        self.reload().await;
+        self.watch_presence();
+        self.request_members();
         Ok(())
     }
 
@@ -262,302 +305,86 @@ impl<'a> ChatApp<'a> {
         }
     }
 
-    /// Replaces the presence watch list with the members of the open conversation.
-    async fn watch_presence(&self) {
-        let Pane::Chat(chat_pane) = &self.ui.pane else { return };
-        let users = chat_pane.members.iter().filter_map(|member| UserId::parse(member).ok());
-        // Ignore the error: a stopped client reports the reason through its inbox.
-        let _ = self.client.watch_presence(users.take(WATCHED_MAX).collect()).await;
+    fn watch_presence(&mut self) {
+        let (Pane::Chat(chat_pane), Some(open)) = (&self.ui.pane, &mut self.open) else { return };
+        let users = chat_pane.members.iter().take(WATCHED_MAX).cloned().collect();
+        // Without it, the header only lacks who is online.
+        open.presence = self.messenger.users().watch_presence(users).ok();
     }
 
-    /// Requests the data for the current pane from the cluster, since the local store may be
-    /// incomplete.
-    fn request_pane_data(&mut self) {
-        let client = self.client;
-        let Pane::Chat(chat_pane) = &self.ui.pane else { return self.schedule_list_update() };
-        if self.requests.len() >= REQUESTS_MAX {
-            return;
-        }
-        let query = HistoryQuery {
-            conversation: chat_pane.to.clone(),
-            after: Seq(0),
-            // The highest possible seq selects the newest page.
-            before: Some(chat_pane.page_stack.last().copied().unwrap_or(Seq(u64::MAX))),
-            limit: PAGE_SIZE,
-            consistency: Consistency::Linearizable,
-        };
-        let id = chat_pane.id.clone();
-        self.requests
-            .push(Box::pin(async move { ClusterResponse::Page(id, client.history(query).await) }));
-        if let (Recipient::Group(group), true) = (&chat_pane.to, chat_pane.members.is_empty()) {
-            let group = group.clone();
-            self.requests.push(Box::pin(async move {
-                ClusterResponse::Group(client.group(&group).await.map(Box::new))
-            }));
-        }
-    }
-
-    /// Schedules an update. A burst of events shares one.
-    fn schedule_list_update(&mut self) {
-        let at = self.list_paused_until;
-        self.update_list_at = Some(self.update_list_at.map_or(at, |before| before.min(at)));
-    }
-
-    /// Requests the unread total and, if the list is shown, its changes and missing rows.
-    fn update_list(&mut self) {
-        let Some(mut list) = self.list.take() else { return };
-        self.update_list_at = None;
-        self.list_paused_until = Instant::now() + LIST_UPDATE_INTERVAL;
-        let client = self.client;
-        let is_shown = matches!(self.ui.pane, Pane::List(_));
-        let wanted = self.wanted_rows();
-        if list.needs_page(wanted) {
-            // The changes follow this page.
-            self.schedule_list_update();
-        }
-        let read_receipt = self.read_receipt.take();
+    /// Asks for the members of the open group. If that fails, the next connection asks again.
+    fn request_members(&mut self) {
+        let Some(OpenConversation { peer: Peer::Group { id }, .. }) = &self.open else { return };
+        let (groups, id) = (self.messenger.groups(), id.clone());
         self.requests.push(Box::pin(async move {
-            // The counts must not include what the user has just read.
-            if let Some(task) = read_receipt {
-                let _ = task.await;
-            }
-            let rows =
-                async { if is_shown { Some(list.update(client, wanted).await) } else { None } };
-            let (rows, total) = tokio::join!(rows, client.unread());
-            ClusterResponse::List(Box::new(ListUpdate { list, rows, total }))
+            groups.get(&id).await.map_or(Response::Nothing, |group| Response::Group(group.into()))
         }));
     }
 
-    fn on_list_update(&mut self, update: ListUpdate) {
-        self.list = Some(update.list);
-        if update.total.is_err() || matches!(update.rows, Some(Err(_))) {
-            self.update_list_at.get_or_insert(Instant::now() + LIST_RETRY_DELAY);
-        }
-        self.ui.unread_total = update.total.ok();
-        let Some(Ok(rows)) = update.rows else { return };
-        match &mut self.ui.pane {
-            Pane::List(list_pane) => {
-                list_pane.first = list_pane.first.min(rows.summaries.len().saturating_sub(1));
-                list_pane.rows = rows;
-            }
-            Pane::Chat(_) => self.hidden_rows = Some(rows),
-        }
-        if self.lacks_rows() {
-            self.schedule_list_update();
-        }
-    }
-
-    async fn on_response(&mut self, response: ClusterResponse) {
-        match response {
-            ClusterResponse::List(update) => self.on_list_update(*update),
-            ClusterResponse::Page(id, Err(RequestError::Refused(problem))) if self.is_open(&id) => {
-                self.ui.notice = vec![problem.detail];
-            }
-            ClusterResponse::Page(id, Ok(page)) if self.is_open(&id) => {
-                if let Pane::Chat(chat_pane) = &mut self.ui.pane {
-                    chat_pane.last_seq = page.last_seq;
-                }
-            }
-            ClusterResponse::Group(Ok(group)) => self.set_members(&group).await,
-            // Appended, so that it does not replace a recovery key that is being shown.
-            ClusterResponse::Notice(lines) => {
-                self.ui.notice.retain(|line| line != WORKING_NOTICE);
-                self.ui.notice.extend(lines);
-            }
-            // Failed requests are repeated after the next reconnect.
-            ClusterResponse::Page(..) | ClusterResponse::Group(_) => {}
-        }
-        self.schedule_reload();
-    }
-
-    /// Requests what the screen shows of a conversation, because the store may not have it.
-    fn refetch(&mut self, conversation: ConversationId) {
-        let own_user = self.client.user();
-        if matches!(&self.ui.pane, Pane::Chat(it) if it.to.conversation(own_user) == conversation) {
-            self.request_pane_data();
-        }
-        self.schedule_list_update();
-    }
-
-    fn is_open(&self, id: &str) -> bool {
-        matches!(&self.ui.pane, Pane::Chat(chat_pane) if chat_pane.id == id)
-    }
-
     /// Stores the group's member list, if that group is still open.
-    async fn set_members(&mut self, group: &Group) {
+    fn set_members(&mut self, group: GroupDetails) {
         let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
-        if group.group_id.0 == chat_pane.id.as_str() {
-            let names = group.members.iter().map(|member| member.user_id.0.as_str());
-            chat_pane.members = names.map(str::to_owned).collect();
-            chat_pane.channel_size =
-                (group.kind == GroupKind::Channel).then_some(group.member_count);
+        if group.id == chat_pane.id {
+            let is_channel = group.kind == ConversationKind::Channel;
+            chat_pane.members = group.members.into_iter().map(|member| member.user_id).collect();
+            chat_pane.channel_size = is_channel.then_some(group.member_count as usize);
             // Sharing a channel shows nobody's presence.
-            if group.kind == GroupKind::Group {
-                self.watch_presence().await;
+            if !is_channel {
+                self.watch_presence();
             }
         }
     }
 
-    /// Applies a change of membership to the open group.
-    async fn apply_member_change(&mut self, change: &Change) {
-        let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
-        let conversation = chat_pane.to.conversation(self.client.user());
-        // A channel lists only its owners and admins.
-        if change.conversation.as_ref() != conversation.as_bytes()
-            || chat_pane.members.is_empty()
-            || chat_pane.channel_size.is_some()
-        {
+    /// Shows the new messages, and marks them as read if the newest page is on screen.
+    async fn on_timeline_update(&mut self, update: Update<TimelineItem, TimelineStatus>) {
+        let (Pane::Chat(chat_pane), Some(open)) = (&mut self.ui.pane, &mut self.open) else {
             return;
+        };
+        update.diffs.into_iter().for_each(|diff| diff.apply(&mut open.items));
+        let conversation = update.status.conversation;
+        chat_pane.is_encrypted = conversation.is_encrypted;
+        if let Some(error) = update.error.filter(|_| self.ui.notice.is_empty()) {
+            self.ui.notice.push(error);
         }
-        match change.kind.as_ref().and_then(|what| what.kind.as_ref()) {
-            Some(Kind::Added(added)) => {
-                chat_pane.members.retain(|member| !added.members.contains(member));
-                chat_pane.members.extend_from_slice(&added.members);
-            }
-            Some(Kind::Removed(removed)) => {
-                chat_pane.members.retain(|member| *member != removed.member);
-                chat_pane.presence.remove(&removed.member);
-            }
-            _ => return,
-        }
-        self.watch_presence().await;
-    }
-
-    async fn on_incoming(&mut self, incoming: ClientEvent) -> Result<(), Failure> {
-        if let Some(failure) = fatal_event(&incoming) {
-            return Err(failure);
-        }
-        match incoming {
-            ClientEvent::Message(message) => self.on_message(&message),
-            ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable } => {
-                self.unreadable.insert(conversation, unreadable);
-                self.receipts.insert(conversation, (delivered, read));
-            }
-            ClientEvent::Presence { user, online, last_seen, allowed } => {
-                let name = user.to_string();
-                if let Pane::Chat(chat_pane) = &mut self.ui.pane
-                    && chat_pane.members.contains(&name)
-                {
-                    if allowed {
-                        chat_pane.presence.insert(name, (online, last_seen));
-                    } else {
-                        chat_pane.presence.remove(&name);
-                    }
-                }
-            }
-            ClientEvent::Connected { .. } => {
-                self.ui.offline_reason = None;
-                self.request_pane_data();
-                self.schedule_list_update();
-            }
-            // The node sends no earlier posts, and the store may have discarded its own.
-            ClientEvent::ChannelHead(head) => self.refetch(head.conversation),
-            ClientEvent::NewGroup { .. } | ClientEvent::ListChanged { .. } => {
-                self.schedule_list_update();
-            }
-            ClientEvent::Change(change) | ClientEvent::UnapprovedChange(change) => {
-                // The other changes alter nothing in a row of the list.
-                let kind = change.kind.as_ref().and_then(|what| what.kind.as_ref());
-                if matches!(kind, Some(Kind::Edited(_) | Kind::Deleted(_) | Kind::Renamed(_))) {
-                    self.schedule_list_update();
-                }
-                self.apply_member_change(&change).await;
-            }
-            ClientEvent::Disconnected { reason } => self.ui.offline_reason = Some(reason),
-            ClientEvent::HistoryRewritten { conversation }
-            | ClientEvent::Left { conversation }
-            | ClientEvent::MessagesSkipped { conversation, .. } => self.refetch(conversation),
-            // Send the read receipt again: in an encrypted conversation, only messages that arrived
-            // in order were confirmed.
-            ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
-            ClientEvent::KeyBackupStopped => {
-                self.ui.notice.push(encryption::BACKUP_STOPPED_NOTICE.to_owned());
-            }
-            // The reload shows these.
-            ClientEvent::NewDevices { .. }
-            | ClientEvent::SendingPaused { .. }
-            | ClientEvent::VerificationChanged { .. }
-            | ClientEvent::MessagesRestored { .. }
-            | ClientEvent::Partial(_)
-            | ClientEvent::WatchRefused { .. }
-            | ClientEvent::StoreFailed { .. }
-            | ClientEvent::SessionEnded { .. } => {}
-        }
-        self.schedule_reload();
-        Ok(())
-    }
-
-    /// Handles an incoming message, counting it as new if its conversation is not open.
-    fn on_message(&mut self, message: &Message) {
-        let own_user = self.client.user();
-        let id = list::conversation_name(own_user, message);
-        if self.is_open(id) {
-            self.confirmed_read = Seq(0);
-        } else if message.sender != own_user.as_str() && transcript::display_text(message).is_some()
+        let is_gap = |item: &TimelineItem| matches!(item.content, ItemContent::Gap { .. });
+        let shows_end = chat_pane.page_stack.is_empty()
+            && !update.status.has_newer
+            && open.items.last().is_some_and(|item| !is_gap(item));
+        if shows_end
+            && (conversation.read_up_to < conversation.last_seq || conversation.is_marked_unread)
         {
-            *self.ui.new_messages.entry(id.to_owned()).or_default() += 1;
+            // Ignore the error: the connection's state says why the client has stopped.
+            let _ =
+                self.messenger.conversations().mark_read(&open.peer, conversation.last_seq).await;
         }
-        self.schedule_list_update();
+        self.show_entries();
+        self.read_verification().await;
     }
 
-    fn schedule_reload(&mut self) {
-        let at = Instant::now() + RELOAD_DELAY;
-        self.reload_at = Some(self.reload_at.map_or(at, |before| before.min(at)));
+    fn show_entries(&mut self) {
+        let (Pane::Chat(chat_pane), Some(open)) = (&mut self.ui.pane, &self.open) else { return };
+        let (end, own_user) = (chat_pane.page_stack.last().copied(), self.client.user().as_str());
+        chat_pane.entries = transcript::entries(&open.items, end, own_user, chat_pane.is_encrypted);
     }
 
-    /// Reloads the open conversation from the store, and sends a read receipt for its newest
-    /// message.
-    async fn reload(&mut self) {
-        self.reload_at = None;
-        let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
-        let client = self.client;
-        let own_user = self.client.user();
-        let conversation = chat_pane.to.conversation(own_user);
-        let page_end = chat_pane.page_stack.last().copied();
-        // Read the outbox before the history. A message that is acknowledged in between then shows
-        // up in both, rather than in neither.
-        let pending = client.pending_sends().await;
-        let refused = client.refused_sends().await;
-        let page = client.stored_history(conversation, page_end, PAGE_SIZE as usize).await;
-        // Ignore errors: a stopped client reports the reason through its inbox.
-        let (Ok(page), Ok(mut pending), Ok(mut refused)) = (page, pending, refused) else { return };
-        pending.retain(|send| send.conversation == conversation);
-        refused.retain(|refusal| refusal.message.conversation == conversation);
-        let last = page.messages.last().map_or(Seq(0), |message| Seq(message.seq));
-        let is_encrypted = client.is_encrypted(&chat_pane.to).await.unwrap_or_default();
-        chat_pane.is_encrypted = is_encrypted == Some(true);
-        // Poll while an acknowledgement or the encryption state is outstanding.
-        if (!pending.is_empty() || is_encrypted.is_none()) && self.ui.offline_reason.is_none() {
-            self.reload_at = Some(Instant::now() + PENDING_POLL_INTERVAL);
-        }
-        let is_stored = |id: &str| page.messages.iter().any(|stored| stored.message_id == id);
-        pending.retain(|send| !is_stored(send.request.message_id.as_str()));
-        let receipts = self.receipts.get(&conversation).copied().unwrap_or_default();
-        let unreadable = self.unreadable.get(&conversation).cloned().unwrap_or_default();
-        chat_pane.verification =
-            verification::summary(client, &chat_pane.to).await.unwrap_or_default();
-        let messages = page.messages;
-        let is_older_page = page_end.is_some();
-        let end = page_end.map_or(chat_pane.last_seq, |end| Seq(end.0.saturating_sub(1)));
-        chat_pane.entries = LocalHistory {
-            messages,
-            pending,
-            refused,
-            receipts,
-            unreadable,
-            is_older_page,
-            end,
-            is_encrypted: chat_pane.is_encrypted,
-        }
-        .entries(own_user);
-        if !is_older_page && last > self.confirmed_read {
-            self.confirmed_read = last;
-            let client = client.clone();
-            self.read_receipt = Some(tokio::spawn(async move {
-                // The result is not needed: the next receipt covers this one too.
-                let _ = client.confirm(conversation, last, true).await;
-            }));
-            self.schedule_list_update();
+    /// Moves the timeline to the page on top of the stack.
+    fn show_page(&mut self) {
+        let (Pane::Chat(chat_pane), Some(open)) = (&self.ui.pane, &self.open) else { return };
+        let (end, timeline) = (chat_pane.page_stack.last().copied(), open.timeline.clone());
+        self.requests.push(Box::pin(async move {
+            let _ = match end {
+                Some(end) => timeline.jump_to(end.0).await,
+                None => timeline.jump_to_end().await,
+            };
+            Response::Nothing
+        }));
+        self.show_entries();
+    }
+
+    async fn read_verification(&mut self) {
+        if let Pane::Chat(chat_pane) = &mut self.ui.pane {
+            chat_pane.verification =
+                verification::summary(self.client, &chat_pane.to).await.unwrap_or_default();
         }
     }
 
@@ -568,14 +395,14 @@ impl<'a> ChatApp<'a> {
             Key::EndOfInput if self.ui.input.is_empty() => return true,
             Key::EndOfInput => self.ui.input.handle_key(Key::Delete),
             Key::PageUp | Key::PageDown if matches!(self.ui.pane, Pane::List(_)) => {
-                self.scroll_list(matches!(key, Key::PageDown)).await;
+                self.scroll_list(matches!(key, Key::PageDown));
             }
-            Key::PageUp => self.page_up().await,
+            Key::PageUp => self.page_up(),
             Key::PageDown => {
                 if let Pane::Chat(chat_pane) = &mut self.ui.pane {
                     chat_pane.page_stack.pop();
                 }
-                self.reload().await;
+                self.show_page();
             }
             Key::Enter => {
                 let text = self.ui.input.take();
@@ -593,8 +420,8 @@ impl<'a> ChatApp<'a> {
         false
     }
 
-    /// Moves the list by one screen, and loads more of it before its end comes into view.
-    async fn scroll_list(&mut self, is_down: bool) {
+    /// Moves the list by one screen.
+    fn scroll_list(&mut self, is_down: bool) {
         self.ui.notice.clear();
         // The last row says that there is more.
         let step = view::content_rows(&self.ui, style::size()).saturating_sub(1).max(1);
@@ -604,16 +431,10 @@ impl<'a> ChatApp<'a> {
         } else if *first + step < rows.summaries.len() {
             *first += step;
         }
-        let is_local = rows.is_local;
-        if self.lacks_rows() {
-            if is_local {
-                self.show_local_rows().await;
-            }
-            self.update_list_at = Some(Instant::now());
-        }
+        self.show_rows();
     }
 
-    async fn page_up(&mut self) {
+    fn page_up(&mut self) {
         let oldest = view::oldest_visible_seq(&self.ui, style::size());
         self.ui.notice.clear();
         match (&mut self.ui.pane, oldest) {
@@ -622,8 +443,7 @@ impl<'a> ChatApp<'a> {
             }
             _ => return self.ui.notice.push("no older messages".to_owned()),
         }
-        self.request_pane_data();
-        self.reload().await;
+        self.show_page();
     }
 
     /// Runs a slash command. Returns `true` to quit.
@@ -631,8 +451,8 @@ impl<'a> ChatApp<'a> {
         let (command, name) = line.split_once(' ').unwrap_or((line, ""));
         if command == "more" {
             match self.ui.pane {
-                Pane::List(_) => self.scroll_list(true).await,
-                Pane::Chat(_) => self.page_up().await,
+                Pane::List(_) => self.scroll_list(true),
+                Pane::Chat(_) => self.page_up(),
             }
             return false;
         }
@@ -640,7 +460,7 @@ impl<'a> ChatApp<'a> {
         match (command, name.trim()) {
             ("quit", _) => return true,
             ("to", name) if !name.is_empty() => self.switch_to(name).await,
-            ("list", _) => self.show_list().await,
+            ("list", _) => self.show_list(),
             ("members", _) => self.ui.notice = vec![self.members_text()],
             ("encrypt", "cancel") => self.ui.notice = vec![self.cancel_encryption().await],
             ("encrypt", _) => self.ui.notice = vec![self.encrypt().await],
@@ -656,14 +476,12 @@ impl<'a> ChatApp<'a> {
         let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
         let result = encryption::enable(self.client, &chat_pane.to).await;
         self.discard_typeahead = result.is_err();
-        self.reload().await;
         result.unwrap_or_else(|failure| failure.message)
     }
 
     async fn cancel_encryption(&mut self) -> String {
         let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
         let result = encryption::cancel(self.client, &chat_pane.to).await;
-        self.reload().await;
         result.unwrap_or_else(|failure| failure.message)
     }
 
@@ -689,7 +507,7 @@ impl<'a> ChatApp<'a> {
         }
         self.ui.notice = vec![WORKING_NOTICE.to_owned()];
         let action = self.run_action(line);
-        self.requests.push(Box::pin(async move { ClusterResponse::Notice(action.await) }));
+        self.requests.push(Box::pin(async move { Response::Notice(action.await) }));
     }
 
     fn members_text(&self) -> String {
@@ -722,29 +540,30 @@ impl<'a> ChatApp<'a> {
                 return self.switch_to(&name).await;
             }
         };
-        chat_pane.page_stack.clear();
-        // The message's further status is read from the store.
+        if !std::mem::take(&mut chat_pane.page_stack).is_empty() {
+            self.show_page();
+        }
+        let Some(open) = &self.open else { return };
         if let Err(error) =
-            self.client.enqueue(OutgoingMessage::text(chat_pane.to.clone(), text)).await
+            self.messenger.messages().enqueue(&open.peer, NewMessage::text(text)).await
         {
             self.ui.notice = vec![format!("not sent: {error}")];
             self.ui.input.before = text.to_owned();
         }
-        self.reload().await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{net::SocketAddr, sync::Arc};
+    use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-    use chat::DeviceId;
-    use client::{
-        Config, Connector, Credentials,
+    use chat::{ConversationId, DeviceId, UserId};
+    use futures::future::BoxFuture;
+    use proto::frames::{Message, MessageBody, MessageState, Reaction};
+    use synod_client::{
+        Config, Connector, Credentials, Inbox, RestError,
         store::{CommitMode, MemoryStore, Record, Store as _, StoreOwner},
     };
-    use futures::future::BoxFuture;
-    use proto::frames::{Added, ChangeKind, MessageBody};
     use transport::{DialError, FramedConnection};
 
     use super::*;
@@ -766,7 +585,7 @@ mod tests {
         UserId::parse(name).expect("a valid ID")
     }
 
-    /// Returns a store of alice's with one message from bob.
+    /// Returns a store of alice's with the messages 1, 4 and 5 from bob.
     fn store_with_message() -> MemoryStore {
         let mut store = MemoryStore::new();
         store
@@ -782,9 +601,18 @@ mod tests {
             body: Some(body),
             ..Message::default()
         };
-        store
-            .commit(&[Record::Message(Box::new(message))], CommitMode::Durable)
-            .expect("an in-memory commit succeeds");
+        let reactions = vec![Reaction { user: "eva".into(), text: "+1".into(), change: 2 }];
+        let edited = Message {
+            seq: 4,
+            body: Some(MessageBody { text: "hello".to_owned(), ..MessageBody::default() }),
+            state: Some(MessageState { edits: 1, reactions, ..MessageState::default() }),
+            ..message.clone()
+        };
+        let state = Some(MessageState { deleted: true, ..MessageState::default() });
+        let deleted =
+            Message { seq: 5, body: Some(MessageBody::default()), state, ..message.clone() };
+        let records = [message, edited, deleted].map(|message| Record::Message(Box::new(message)));
+        store.commit(&records, CommitMode::Durable).expect("an in-memory commit succeeds");
         store
     }
 
@@ -818,54 +646,41 @@ mod tests {
         started.expect("the client starts with its own store")
     }
 
-    #[tokio::test]
-    async fn member_change_is_applied_without_a_request_but_a_pin_updates_the_list() {
-        let (client, _inbox) = offline_client();
-        let mut app = ChatApp::new(&client).await.expect("the client has a store");
-        app.open_conversation("bob").await.expect("a valid name");
-        app.requests.clear();
-        app.update_list_at = None;
-        let id = ConversationId::direct(&user("alice"), &user("bob"));
-        let added = Added { members: vec!["carol".to_owned()] };
-        let change = Change {
-            conversation: bytes::Bytes::copy_from_slice(id.as_bytes()),
-            kind: Some(ChangeKind { kind: Some(Kind::Added(added)) }),
-            ..Change::default()
-        };
-        app.on_incoming(ClientEvent::Change(change)).await.expect("not fatal");
-        assert_eq!(app.members_text(), "bob, carol");
-        assert!(app.requests.is_empty() && app.update_list_at.is_none());
-        let pinned = ClientEvent::ListChanged { conversation: Some(id) };
-        app.on_incoming(pinned).await.expect("not fatal");
-        assert!(app.update_list_at.is_some());
-        client.stop().await;
+    /// Handles changes until the screen has `text`.
+    async fn wait_for(app: &mut ChatApp<'_>, text: &str) {
+        while !screen_text(app).contains(text) {
+            let change = tokio::time::timeout(Duration::from_secs(20), app.next_change()).await;
+            let change = change.unwrap_or_else(|_| panic!("no {text} in\n{}", screen_text(app)));
+            app.on_change(change).await.expect("not fatal");
+        }
     }
 
     #[tokio::test]
     async fn offline_chat_shows_history_and_queues_messages() {
-        let (client, _inbox) = offline_client();
-        let mut app = ChatApp::new(&client).await.expect("the client has a store");
+        let (client, inbox) = offline_client();
+        let messenger = Messenger::attach(client.clone(), inbox).await.expect("it has a store");
+        let mut app = ChatApp::new(&client, &messenger).expect("valid page sizes");
+        wait_for(&mut app, "bob  2 unread  (deleted)").await;
         app.open_conversation("bob").await.expect("a valid name");
-        assert!(screen_text(&app).contains("bob: are you there?"), "{}", screen_text(&app));
+        wait_for(&mut app, "bob: are you there?").await;
+        wait_for(&mut app, "… 2 messages are not loaded").await;
+        wait_for(&mut app, "bob: hello (edited) [eva +1]").await;
+        wait_for(&mut app, "bob: (deleted)").await;
         assert!(!type_line(&mut app, "//yes").await);
-        assert!(screen_text(&app).contains("alice: /yes  … sending"), "{}", screen_text(&app));
+        wait_for(&mut app, "alice: /yes  … sending").await;
         type_line(&mut app, "/list").await;
-        assert!(screen_text(&app).contains("1 waiting"), "{}", screen_text(&app));
+        wait_for(&mut app, "bob  1 waiting").await;
         type_line(&mut app, "1").await;
-        assert!(screen_text(&app).contains("alice: /yes"), "{}", screen_text(&app));
+        wait_for(&mut app, "alice: /yes").await;
         type_line(&mut app, "/frobnicate").await;
         assert!(screen_text(&app).contains("unknown command /frobnicate"), "{}", screen_text(&app));
         type_line(&mut app, "/safety").await;
-        while app.ui.notice == [WORKING_NOTICE] {
-            let response = app.requests.next().await.expect("the command is running");
-            app.on_response(response).await;
-        }
-        assert!(screen_text(&app).contains("not encrypted"), "{}", screen_text(&app));
+        wait_for(&mut app, "not encrypted").await;
         assert!(!app.discard_typeahead);
         type_line(&mut app, "/encrypt").await;
         assert!(screen_text(&app).contains("nothing was changed"), "{}", screen_text(&app));
         assert!(app.discard_typeahead, "typed-ahead input must not be sent unencrypted");
         assert!(type_line(&mut app, "/quit").await);
-        client.stop().await;
+        messenger.stop().await;
     }
 }

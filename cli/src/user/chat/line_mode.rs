@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use chat::{ConversationId, Seq};
-use client::{
-    Client, ClientEvent, Consistency, HistoryQuery, Inbox, OutgoingMessage, Recipient, SendError,
-    SendFuture,
-};
 use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
 use common::outln;
 use common::style::sanitize;
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use synod_client::{
+    Client, ClientEvent, Consistency, HistoryQuery, Inbox, OutgoingMessage, Recipient, SendError,
+    SendFuture,
+};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::actions;
@@ -102,7 +102,7 @@ async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> Command
             Some(result) = in_flight.next() => {
                 if let Err(mut error) = result {
                     if let SendError::Refused(problem) = &mut error {
-                        problem.detail = encryption::refusal_text(problem);
+                        problem.detail = encryption::refusal_text(&problem.code, &problem.detail);
                     }
                     report_error(&mut first_error, send_failure(&error));
                 }

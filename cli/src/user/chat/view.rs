@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use api_types::conversations::UnreadTotal;
 use chat::{Seq, Timestamp};
-use client::Recipient;
 use common::style::{Painter, Span, TerminalSize, TextStyle, char_width, display_width, sanitize};
 use proto::time::rfc3339;
 use ratatui::{Frame, style::Style};
+use synod_client::Recipient;
+use synod_client::messenger::UnreadTotal;
 
 use super::{
     editor::LineEditor,
@@ -69,8 +69,6 @@ pub(super) struct ChatPane {
     pub(super) entries: Vec<TranscriptEntry>,
     /// A stack with the exclusive upper seq bound of each page that the user has scrolled back to.
     pub(super) page_stack: Vec<Seq>,
-    /// The highest seq that a node has reported, which the store may lack.
-    pub(super) last_seq: Seq,
     /// The conversation is end-to-end encrypted.
     pub(super) is_encrypted: bool,
     pub(super) verification: VerificationSummary,
@@ -361,7 +359,6 @@ pub(super) mod tests {
             presence: BTreeMap::from([("bob".to_owned(), (true, None))]),
             entries,
             page_stack: Vec::new(),
-            last_seq: Seq(0),
             is_encrypted: false,
         };
         UiState {
@@ -487,7 +484,7 @@ pub(super) mod tests {
         let row =
             |number| list::ConversationSummary { id: format!("u{number}"), ..Default::default() };
         let mut ui = ui_with(Vec::new());
-        ui.unread_total = Some(UnreadTotal { messages: 20_000, conversations: 9, capped: true });
+        ui.unread_total = Some(UnreadTotal { messages: 20_000, conversations: 9, is_capped: true });
         let summaries = (1..=5).map(row).collect();
         let rows = list::ListRows { summaries, has_more: true, is_local: false };
         ui.pane = Pane::List(ListPane { rows, first: 2 });

@@ -280,6 +280,18 @@ impl ConnectionSet {
         self.connections.drain(..).map(|conn| conn.id).collect()
     }
 
+    /// Makes the next dial due now, to replace the active connection if there is one. Returns the
+    /// candidates, which must be closed.
+    pub(super) fn start_over(&mut self, now: Duration) -> Vec<ConnectionId> {
+        self.failures = 0;
+        self.next_dial_at = now;
+        self.failing_over = self.active.is_some();
+        match self.active {
+            Some(active) => self.keep_only(active),
+            None => self.clear(),
+        }
+    }
+
     /// Starts a failover away from a node that responds but makes no progress. Rate limited.
     pub(super) fn fail_over(&mut self, now: Duration) {
         if self.active.is_some()

@@ -38,7 +38,7 @@ impl Core {
             version: VERSION,
             resume,
             nodes: self.discover_nodes,
-            background: false,
+            background: self.is_in_background,
             heads: self.skip_backlog,
         };
         self.write(id, ClientFrame::Hello(hello));
@@ -49,8 +49,7 @@ impl Core {
         if self.connections.get(id).is_none() {
             return;
         }
-        let rounds = self.connections.rounds_failed();
-        let delay = self.jitter.backoff(rounds, Duration::ZERO);
+        let delay = self.redial_delay();
         if self.connections.remove(now, id, delay) {
             self.encryption.on_connection_lost();
             self.requeue_in_flight(now);
@@ -187,9 +186,9 @@ impl Core {
             ServerFrame::Nodes(nodes) => {
                 self.resolve_addresses(nodes.addresses, AddressSource::NodeList)
             }
-            // This client does not edit messages through frames and does not show typing
-            // indicators.
-            ServerFrame::Changed(_) | ServerFrame::Typing(_) => {}
+            ServerFrame::Typing(typing) => self.on_typing(&typing),
+            // This client does not edit messages through frames.
+            ServerFrame::Changed(_) => {}
             ServerFrame::GoAway(away) => {
                 self.set_resume_token(away.resume);
                 if self.discover_nodes && !away.addresses.is_empty() {
@@ -609,8 +608,7 @@ impl Core {
                 }
                 ConnectionAction::Abandon(id) => {
                     self.actions.push_back(Action::Close(id));
-                    let delay =
-                        self.jitter.backoff(self.connections.rounds_failed(), Duration::ZERO);
+                    let delay = self.redial_delay();
                     let was_active = self.connections.remove(now, id, delay);
                     assert!(!was_active, "only a connection that was never welcomed times out");
                     self.resolve_again();
@@ -706,7 +704,7 @@ impl Core {
         self.last_tag
     }
 
-    fn write(&mut self, id: ConnectionId, frame: ClientFrame) {
+    pub(super) fn write(&mut self, id: ConnectionId, frame: ClientFrame) {
         self.actions.push_back(Action::Write(id, encode_client_frame(frame)));
     }
 }

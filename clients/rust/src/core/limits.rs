@@ -106,6 +106,9 @@ pub(super) const GAP_GRACE: Duration = Duration::from_millis(30);
 pub(super) const BACKOFF_INITIAL: Duration = Duration::from_millis(20);
 /// Maximum delay between retries. Many of them fit in a send timeout.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Maximum delay between two rounds of dials in the background, where nobody waits and each
+/// attempt wakes a phone's radio.
+pub(super) const BACKGROUND_BACKOFF_MAX: Duration = Duration::from_secs(120);
 
 /// The access token is refreshed when a quarter of its lifetime or this much is left, whichever is
 /// less.

@@ -306,6 +306,23 @@ impl Outbox {
         Some(Completion::Sent(ticket, Err(SendError::Unknown)))
     }
 
+    /// Removes a message of which no attempt can succeed any more.
+    pub(super) fn discard(&mut self, ticket: Ticket) -> Option<Completion> {
+        let queue = self.queues.get(&self.conversation_of(ticket)?)?;
+        let position = queue.sends.iter().position(|send| send.ticket == ticket)?;
+        let send = &queue.sends[position];
+        // An earlier run stored a message's order number before it sent it. The exception is the
+        // first message of a queue, which is sent without a number while the numbering is unknown.
+        let was_written_earlier =
+            send.lost_at.is_some() && (send.request.order.is_some() || position == 0);
+        if send.unresolved > 0 || was_written_earlier {
+            return None;
+        }
+        let code = SendError::DISCARDED.to_owned();
+        let detail = "the message was discarded before it was sent".to_owned();
+        self.give_up(ticket, |_| SendError::Refused(Problem { code, detail, ..Problem::default() }))
+    }
+
     /// Fails all sends because the client is stopping. With a store, the next run sends them.
     pub(super) fn stop(&mut self, has_store: bool) -> Vec<Completion> {
         let tickets: Vec<Ticket> = self.tickets.keys().copied().collect();

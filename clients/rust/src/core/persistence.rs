@@ -72,7 +72,7 @@ impl Core {
         (records, std::mem::take(&mut self.persistence.needs_sync))
     }
 
-    pub(super) fn record(&mut self, record: Record) {
+    pub(crate) fn record(&mut self, record: Record) {
         if self.persistence.enabled {
             self.persistence.records.push(record);
         }

@@ -61,7 +61,7 @@ impl RestClient {
         let path = "/v1/sessions/current/key-package".to_owned();
         let bearer = Some(credentials.access_token.as_str());
         let body = Some(Bytes::from(package));
-        let request = RestRequest { method: Method::PUT, path, bearer, body, idempotent: true };
+        let request = RestRequest { body, ..RestRequest::new(Method::PUT, path, bearer) };
         self.execute(request).await.map(|_| KeyResponse::Published)
     }
 

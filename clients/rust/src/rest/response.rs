@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use api_types::groups;
-use bytes::Bytes;
 use chat::{DeviceId, GroupId, Timestamp, UserId};
 use proto::frames::Problem;
 use proto::json::AnyValue;
@@ -37,10 +36,10 @@ struct ProblemBody {
     expected: u64,
 }
 
-/// Returns the body of a 2xx response. Any other status becomes [`RestError::Refused`].
-pub(super) fn success_body(response: Response) -> Result<Bytes, RestError> {
+/// Returns a 2xx response. Any other status becomes [`RestError::Refused`].
+pub(super) fn check_status(response: Response) -> Result<Response, RestError> {
     if (200..300).contains(&response.status) {
-        return Ok(response.body);
+        return Ok(response);
     }
     Err(RestError::Refused { status: response.status, problem: parse_problem(&response) })
 }
@@ -76,7 +75,7 @@ fn parse_problem(response: &Response) -> Problem {
 }
 
 /// Parses the JSON body of a successful response.
-pub(super) fn parse<T: DeserializeOwned + 'static>(body: &[u8]) -> Result<T, RestError> {
+pub(crate) fn parse<T: DeserializeOwned + 'static>(body: &[u8]) -> Result<T, RestError> {
     proto::json::from_slice(body).map_err(invalid_response)
 }
 
@@ -148,6 +147,8 @@ pub(super) fn invalid_response(error: impl std::fmt::Display) -> RestError {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn http_response(status: u16, body: &'static str) -> Response {
@@ -198,12 +199,12 @@ mod tests {
 
     #[test]
     fn error_response_is_a_refusal_even_without_a_problem_document() {
-        let error = success_body(http_response(409, r#"{"code":"name_taken","detail":"taken"}"#));
+        let error = check_status(http_response(409, r#"{"code":"name_taken","detail":"taken"}"#));
         let error = error.expect_err("refused");
         assert_eq!(error.code(), Some(proto::ProblemCode::NameTaken));
-        let error = success_body(http_response(502, "<html>")).expect_err("refused");
+        let error = check_status(http_response(502, "<html>")).expect_err("refused");
         assert_eq!(error.code(), None);
         assert!(error.to_string().contains("http_502"), "{error}");
-        assert!(success_body(http_response(204, "")).is_ok());
+        assert!(check_status(http_response(204, "")).is_ok());
     }
 }

@@ -39,6 +39,7 @@ struct MemoryState {
     /// Changes whose message is not stored, and may be one in the outbox.
     early_changes: BTreeMap<ConversationId, Vec<frames::Change>>,
     secrets: BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>,
+    values: BTreeMap<String, Vec<u8>>,
 }
 
 impl MemoryStore {
@@ -185,6 +186,28 @@ impl Store for MemoryStore {
         Ok(all)
     }
 
+    fn newest_messages(&mut self, limit: usize) -> Result<Vec<frames::Message>, StoreError> {
+        let state = self.state();
+        let mut all = Vec::from_iter(state.messages.values());
+        all.sort_by_key(|message| std::cmp::Reverse(message.at_ms));
+        Ok(all.into_iter().take(limit).cloned().collect())
+    }
+
+    fn progress(
+        &mut self,
+        conversation: ConversationId,
+    ) -> Result<ConversationProgress, StoreError> {
+        let stored = self.state().progress.get(&conversation).cloned();
+        Ok(stored.unwrap_or_else(|| super::empty_progress(conversation)))
+    }
+
+    fn values(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+        let state = self.state();
+        let found = state.values.range(prefix.to_owned()..);
+        let found = found.take_while(|(key, _)| key.starts_with(prefix));
+        Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+
     fn pending(&mut self) -> Result<Vec<OutboxMessage>, StoreError> {
         Ok(self.state().outbox.values().cloned().collect())
     }
@@ -243,6 +266,10 @@ impl MemoryState {
                     self.refused.pop_front();
                 }
             }
+            Record::RefusalDismissed { ticket } => {
+                self.refused.retain(|(send, _)| send.ticket != *ticket);
+            }
+            Record::Value { key, value } => self.set_value(key, value.as_deref()),
             Record::Message(message) => return self.store_message(message),
             Record::Change(change) => self.apply_change(change),
             Record::ChannelHead { conversation, last_change } => {
@@ -285,6 +312,13 @@ impl MemoryState {
             }
         }
         None
+    }
+
+    fn set_value(&mut self, key: &str, value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.values.insert(key.to_owned(), value.to_vec()),
+            None => self.values.remove(key),
+        };
     }
 
     fn on_sent(

@@ -1,12 +1,14 @@
-//! SQLite [`Store`] implementation: one file per device, used by one process at a time.
+//! SQLite [`Store`] implementation: one database per device.
 //!
 //! The database runs in WAL mode, so a commit is one append. Only durable commits fsync
 //! (`synchronous = FULL`), which also makes all earlier commits durable.
 //!
-//! SQLite's exclusive lock keeps other processes out and is released when the process exits. Other
-//! libraries can have tables in the same file through [`SqliteStore::connection`].
+//! One client at a time may write. It holds a lock on a second file, whose name ends in `-lock`, so
+//! that another process can still read the database itself; see [`snapshot`]. The lock is released
+//! when the process exits. Other libraries can have tables in the same file through [`SqliteStore::connection`].
 
 mod read;
+pub(super) mod snapshot;
 mod write;
 
 use std::fs::File;
@@ -18,9 +20,9 @@ use proto::frames;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
 use super::{
-    ChainHead, CommitMode, KeyBackupMark, OutboxMessage, Record, RefusedMessage,
-    STORED_MESSAGES_MAX, Store, StoreError, StoreOwner, StoredConversation, StoredPage,
-    StoredSecret, StoredState,
+    ChainHead, CommitMode, ConversationProgress, KeyBackupMark, OutboxMessage, Record,
+    RefusedMessage, STORED_MESSAGES_MAX, Store, StoreError, StoreOwner, StoredConversation,
+    StoredPage, StoredSecret, StoredState,
 };
 
 /// The `application_id` that marks a file as a store of this client: "Synd".
@@ -32,6 +34,9 @@ const SCHEMA_VERSION: u32 = 6;
 const PREVIOUS_SCHEMA_VERSION: u32 = 5;
 /// Messages written between checks of the size limit. Each check scans an index.
 const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
+/// How long a reader and the writer wait for each other. They do so only for a moment, while one of
+/// them sets up or removes the write-ahead log.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A [`Store`] in a SQLite file.
 #[derive(Debug)]
@@ -41,6 +46,8 @@ pub struct SqliteStore {
     commit_mode: Option<CommitMode>,
     messages_max: u64,
     messages_since_eviction_check: u64,
+    /// Declared last, so that the database is closed before the lock is released.
+    _writer_lock: Connection,
 }
 
 impl SqliteStore {
@@ -52,9 +59,9 @@ impl SqliteStore {
     ///   the file, which is left unchanged.
     /// - [`StoreError::Failed`] on an I/O error.
     pub fn open(path: &Path) -> Result<SqliteStore, StoreError> {
+        let writer_lock = lock_writer(path)?;
         let connection = Connection::open(path).map_err(store_error)?;
-        connection.busy_timeout(Duration::ZERO).map_err(store_error)?;
-        connection.pragma_update(None, "locking_mode", "EXCLUSIVE").map_err(store_error)?;
+        connection.busy_timeout(BUSY_TIMEOUT).map_err(store_error)?;
         // Overwrite deleted keys instead of leaving them in free pages.
         connection.pragma_update(None, "secure_delete", "ON").map_err(store_error)?;
         let application_id: u32 = connection
@@ -89,6 +96,7 @@ impl SqliteStore {
             commit_mode: None,
             messages_max: STORED_MESSAGES_MAX,
             messages_since_eviction_check: MESSAGES_PER_EVICTION_CHECK,
+            _writer_lock: writer_lock,
         };
         store.initialize(version, path)?;
         Ok(store)
@@ -169,8 +177,8 @@ impl SqliteStore {
         transaction.commit().map_err(store_error)
     }
 
-    /// Takes the exclusive lock, which is held until the store is dropped, and creates the schema
-    /// of a new file, whose `version` is 0.
+    /// Creates the schema of a new file, whose `version` is 0, or adds the tables that an older one
+    /// lacks.
     fn initialize(&mut self, version: u32, path: &Path) -> Result<(), StoreError> {
         self.set_commit_mode(CommitMode::Durable)?;
         let behavior = TransactionBehavior::Immediate;
@@ -184,6 +192,7 @@ impl SqliteStore {
         }
         transaction.execute_batch(include_str!("sqlite/early_changes.sql")).map_err(store_error)?;
         transaction.execute_batch(include_str!("sqlite/skipped.sql")).map_err(store_error)?;
+        transaction.execute_batch(include_str!("sqlite/values.sql")).map_err(store_error)?;
         transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;
         // A new file is durable only after its directory has been fsynced.
@@ -315,6 +324,21 @@ impl Store for SqliteStore {
         Ok(all)
     }
 
+    fn newest_messages(&mut self, limit: usize) -> Result<Vec<frames::Message>, StoreError> {
+        read::newest_messages(&self.connection, limit)
+    }
+
+    fn progress(
+        &mut self,
+        conversation: ConversationId,
+    ) -> Result<ConversationProgress, StoreError> {
+        read::progress_of(&self.connection, conversation)
+    }
+
+    fn values(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+        read::values(&self.connection, prefix)
+    }
+
     fn pending(&mut self) -> Result<Vec<OutboxMessage>, StoreError> {
         read::outbox(&self.connection)
     }
@@ -322,6 +346,18 @@ impl Store for SqliteStore {
     fn refusals(&mut self) -> Result<Vec<RefusedMessage>, StoreError> {
         read::refusals(&self.connection)
     }
+}
+
+/// Takes the writer's lock of the store at `path`. The lock is an empty database with an open
+/// transaction, because SQLite's locks work on every system on which the store does.
+fn lock_writer(path: &Path) -> Result<Connection, StoreError> {
+    // Two names of one file must lead to one lock.
+    let mut name = path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string();
+    name.push("-lock");
+    let lock = Connection::open(name).map_err(store_error)?;
+    lock.busy_timeout(Duration::ZERO).map_err(store_error)?;
+    lock.execute_batch("PRAGMA journal_mode = OFF; BEGIN EXCLUSIVE").map_err(store_error)?;
+    Ok(lock)
 }
 
 /// Converts a SQLite error to a [`StoreError`].

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures::future::{pending, select_all};
+use tokio::task::JoinHandle;
 use transport::{CloseReason, FrameReader, FrameWriter, FramedConnection, TransportError};
 
 use crate::core::ConnectionId;
@@ -18,6 +19,8 @@ pub(super) enum ConnectionEvent {
 #[derive(Default)]
 pub(super) struct ConnectionPool {
     connections: Vec<OpenConnection>,
+    /// The tasks that close connections in the background.
+    closing: Vec<JoinHandle<()>>,
 }
 
 struct OpenConnection {
@@ -68,7 +71,13 @@ impl ConnectionPool {
     pub(super) fn close(&mut self, id: ConnectionId) {
         let Some(index) = self.connections.iter().position(|conn| conn.id == id) else { return };
         let mut conn = self.connections.swap_remove(index);
-        tokio::spawn(async move { conn.writer.close(CloseReason::Normal).await });
+        self.closing.retain(|task| !task.is_finished());
+        self.closing
+            .push(tokio::spawn(async move { conn.writer.close(CloseReason::Normal).await }));
+    }
+
+    pub(super) fn take_closing(&mut self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut self.closing)
     }
 
     pub(super) async fn close_all(&mut self, reason: CloseReason) {

@@ -4,10 +4,12 @@
 //! actions run and before its events reach the application. Store calls run on Tokio's blocking
 //! pool.
 
+use std::collections::BTreeSet;
+
 use chat::{ConversationId, Seq, UserId};
 use proto::frame::{ServerFrame, unreadable_to_wire};
 use proto::frames;
-use tokio::sync::oneshot;
+use tokio::sync::{broadcast, oneshot};
 
 use crate::store::{ChainHead, CommitMode, Record, SharedStore, Store, StoreError};
 use crate::{ClientEvent, timeline};
@@ -41,12 +43,34 @@ pub(super) struct StoreWriter {
     queries: Vec<StoreQuery>,
     /// Callers that wait for their message to become durable.
     durability_waiters: Vec<oneshot::Sender<()>>,
+    /// See `Client::commits`.
+    commits: Option<broadcast::Sender<Option<ConversationId>>>,
     pub(super) backup: std::sync::Arc<crate::key_backup::KeyBackupSignals>,
 }
 
 impl StoreWriter {
-    pub(super) fn new(store: Option<SharedStore>) -> StoreWriter {
-        StoreWriter { store, ..StoreWriter::default() }
+    pub(super) fn new(
+        store: Option<SharedStore>,
+        commits: broadcast::Sender<Option<ConversationId>>,
+    ) -> StoreWriter {
+        StoreWriter { store, commits: Some(commits), ..StoreWriter::default() }
+    }
+
+    /// Announces the conversations that `records` change. A listener's next read of the store is
+    /// queued behind their commit, so it can be told before that.
+    fn announce(&self, records: &[Record]) {
+        let Some(commits) = self.commits.as_ref().filter(|it| it.receiver_count() > 0) else {
+            return;
+        };
+        let changed = records.iter().filter_map(|record| match record {
+            // These name only a ticket, so any conversation may have changed.
+            Record::Refused { .. } | Record::RefusalDismissed { .. } => Some(None),
+            other => other.conversation().map(Some),
+        });
+        for conversation in BTreeSet::from_iter(changed) {
+            // A send error means that the last listener has just left.
+            let _ = commits.send(conversation);
+        }
     }
 
     /// Buffers the messages, changes and channel heads in a frame. They are valid even if the
@@ -127,6 +151,7 @@ impl StoreWriter {
         let mut records = std::mem::take(&mut self.received);
         records.extend(batch.records);
         self.backup.on_records(&records);
+        self.announce(&records);
         let durable = batch.durable && (self.has_unsynced_commits || !records.is_empty());
         let queries = std::mem::take(&mut self.queries);
         let mut conflicts = Vec::new();

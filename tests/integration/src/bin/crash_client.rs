@@ -14,8 +14,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use chat::{MessageId, Seq};
-use client::store::{SqliteStore, Store as _, StoreOwner};
-use client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient};
+use synod_client::store::{SqliteStore, Store as _, StoreOwner};
+use synod_client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient};
 use tests::DeviceConfig;
 use tokio::sync::Semaphore;
 

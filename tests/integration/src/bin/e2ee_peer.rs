@@ -39,12 +39,12 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use chat::{CanonicalId, Seq, UserId};
-use client::{
+use proto::frames::{Change, Message, change_kind::Kind};
+use serde_json::{Value, json};
+use synod_client::{
     Client, ClientEvent, Consistency, EncryptionStatus, HistoryQuery, IdentityError,
     IdentityStatus, Inbox, NewDevice, OutgoingMessage, Recipient, RecoveryKey,
 };
-use proto::frames::{Change, Message, change_kind::Kind};
-use serde_json::{Value, json};
 use tests::DeviceConfig;
 
 /// Input lines buffered before reading from standard input blocks.

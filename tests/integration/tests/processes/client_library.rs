@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chat::{AssetId, Attachment, Body, CustomData, DeviceId, MessageOp, Seq, UserId};
-use client::{
+use serde_json::json;
+use synod_client::{
     Client, ClientEvent, Config, Consistency, Credentials, HistoryQuery, OutgoingMessage,
     Recipient, TokenCallback,
 };
-use serde_json::json;
 use tests::http::percent_encode;
 use tests::{Cluster, RestClient, advance, jwt, now_ms, str_field, with_timeout};
 
@@ -21,7 +21,11 @@ fn config(cluster: &Cluster) -> Config {
 }
 
 /// Creates a user, and connects with a session that the backend has made.
-async fn connect(cluster: &Cluster, backend: &RestClient, user: &str) -> (Client, client::Inbox) {
+async fn connect(
+    cluster: &Cluster,
+    backend: &RestClient,
+    user: &str,
+) -> (Client, synod_client::Inbox) {
     let path = format!("/v1/admin/users/{}", percent_encode(user));
     backend.ok(&format!("PUT {path}"), json!({})).await;
     let session = backend.ok(&format!("POST {path}/sessions"), json!({})).await;
@@ -55,7 +59,7 @@ async fn renews_tokens_and_changes_messages(cluster: &Cluster, backend: &RestCli
         async move { Ok::<_, String>(token) }
     });
     let config = Config { token_callback: Some(callback), ..config(cluster) };
-    let credentials = client::login_with_token(&config).await.expect("the token is accepted");
+    let credentials = synod_client::login_with_token(&config).await.expect("the token is accepted");
     let first = credentials.access_token.clone();
     let (client, mut inbox) = Client::connect(config, credentials).expect("valid");
     let bob = Recipient::User(UserId::parse("bob").expect("valid"));
@@ -79,7 +83,7 @@ async fn renews_tokens_and_changes_messages(cluster: &Cluster, backend: &RestCli
     assert_eq!(calls.load(Ordering::Relaxed), 2);
 
     let edit = MessageOp::edit("hello");
-    let id = client::new_message_id();
+    let id = synod_client::new_message_id();
     for _ in 0..2 {
         let applied = client.change_message(message, edit.clone(), &id).await.expect("edited");
         assert_eq!(applied.change, 1);

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chat::{DeviceId, GroupId, Seq, UserId};
-use client::store::{SqliteStore, Store as _, StoreOwner};
-use client::{
-    ChannelHead, Client, ClientEvent, Config, Consistency, Credentials, EncryptError,
-    EncryptionStatus, HistoryQuery, IdentityError, IdentityStatus, Inbox, KeyBackupError,
-    KeyBackupState, NewDevice, OutgoingMessage, Recipient, RecoveryKey, SendError, Verification,
-};
 use futures::FutureExt as _;
 use proto::frames::Message;
 use serde_json::json;
 use store::{DataCipher, FsDisk, Journal, JournalConfig, NodeKey, SystemEntropy, journal};
+use synod_client::store::{SqliteStore, Store as _, StoreOwner};
+use synod_client::{
+    ChannelHead, Client, ClientEvent, Config, Consistency, Credentials, EncryptError,
+    EncryptionStatus, HistoryQuery, IdentityError, IdentityStatus, Inbox, KeyBackupError,
+    KeyBackupState, NewDevice, OutgoingMessage, Recipient, RecoveryKey, SendError, Verification,
+};
 use tests::{Cluster, ExternalClient, payload_items, wait_until, with_timeout};
 
 use crate::offline::DeviceProcess as Process;
@@ -719,7 +719,7 @@ async fn new_login_on_the_same_store_stays_approved_and_joins_its_groups_by_itse
 }
 
 /// Returns the problem with which the client has refused a message.
-async fn refusal(sending: Result<client::SendFuture, SendError>) -> proto::frames::Problem {
+async fn refusal(sending: Result<synod_client::SendFuture, SendError>) -> proto::frames::Problem {
     match with_timeout(sending.expect("queued")).await {
         Err(SendError::Refused(problem)) => problem,
         other => panic!("{other:?}"),

@@ -15,6 +15,8 @@ mod e2ee_client;
 mod full_restart;
 mod issuers;
 mod link_previews;
+#[path = "messenger/main.rs"]
+mod messenger;
 mod metrics;
 mod mobile_push;
 mod node_identity;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::UserId;
-use client::{Client, ClientEvent, Config, Inbox, Recipient, Transport};
 use prost::Message as _;
 use proto::frames::{ClientFrame, Hello, client_frame};
 use serde_json::{Value, json};
+use synod_client::{Client, ClientEvent, Config, Inbox, Recipient, Transport};
 use tests::{Cluster, ExternalClient, PASSWORD, with_timeout};
 use tokio::runtime::Builder;
 use transport::ClientTls;
@@ -34,7 +34,7 @@ async fn log_in_and_connect(
     let config = Config { transport, ..Config::new(nodes, ca_pem.to_vec()) };
     let user = UserId::parse(user).expect("a name");
     let session =
-        with_timeout(client::login(&config, &user, PASSWORD, "page")).await.expect("welcome");
+        with_timeout(synod_client::login(&config, &user, PASSWORD, "page")).await.expect("welcome");
     Client::connect(config, session).expect("a valid configuration")
 }
 
@@ -120,7 +120,7 @@ async fn connect_and_freeze(
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let conn = runtime.block_on(async {
             let http = transport::http::Client::new(tls);
-            let conn = client::dial(&http, address, Transport::WebTransport).await;
+            let conn = synod_client::dial(&http, address, Transport::WebTransport).await;
             let mut conn = conn.expect("the connection opens");
             let hello = Hello { token, version: 1, ..Default::default() };
             let hello = ClientFrame { frame: Some(client_frame::Frame::Hello(hello)) };

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chat::{Body, ConversationId, GroupId, Seq, UserId};
-use client::{
-    Client, ClientEvent, Config, Credentials, Inbox, OutgoingMessage, Recipient, Transport,
-};
 use harness::http;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
+use synod_client::{
+    Client, ClientEvent, Config, Credentials, Inbox, OutgoingMessage, Recipient, Transport,
+};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

@@ -52,7 +52,7 @@ pub(super) fn stored_state(connection: &Connection) -> Result<StoredState, Store
     Ok(StoredState { last_ticket, resume_token, nodes, outbox, conversations, secrets })
 }
 
-fn nodes(connection: &Connection) -> Result<Vec<SocketAddr>, StoreError> {
+pub(super) fn nodes(connection: &Connection) -> Result<Vec<SocketAddr>, StoreError> {
     query_rows(connection, "SELECT address FROM node ORDER BY place", [], |row| {
         let address: String = row.get(0).map_err(store_error)?;
         address.parse::<SocketAddr>().map_err(|e| corrupt("node", e))
@@ -91,12 +91,49 @@ pub(super) fn next_with_secrets(
     Ok(query_rows(connection, sql, [after], |row| decode_conversation_id(row, 0))?.pop())
 }
 
+pub(super) fn values(
+    connection: &Connection,
+    prefix: &str,
+) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    // Keys are ASCII, so none continues with a character above U+00FF.
+    let sql = "SELECT name, value FROM named_value WHERE name >= ?1 AND name < ?1 || char(255)
+               ORDER BY name";
+    query_rows(connection, sql, [prefix], |row| {
+        Ok((row.get(0).map_err(store_error)?, row.get(1).map_err(store_error)?))
+    })
+}
+
+pub(super) fn newest_messages(
+    connection: &Connection,
+    limit: usize,
+) -> Result<Vec<frames::Message>, StoreError> {
+    let sql = "SELECT message FROM message ORDER BY at_ms DESC LIMIT ?1";
+    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+    query_rows(connection, sql, [limit], |row| decode_message(row, 0))
+}
+
 pub(super) fn progress(connection: &Connection) -> Result<Vec<ConversationProgress>, StoreError> {
+    select_progress(connection, "", [])
+}
+
+pub(super) fn progress_of(
+    connection: &Connection,
+    conversation: ConversationId,
+) -> Result<ConversationProgress, StoreError> {
+    let stored = select_progress(connection, "WHERE conversation = ?1", [conversation.as_bytes()]);
+    Ok(stored?.pop().unwrap_or_else(|| crate::store::empty_progress(conversation)))
+}
+
+fn select_progress(
+    connection: &Connection,
+    condition: &str,
+    parameters: impl Params,
+) -> Result<Vec<ConversationProgress>, StoreError> {
     let sql = "SELECT conversation, next_order, delivered, read, delivered_confirmed,
                read_confirmed, changes, changes_confirmed, status_delivered, status_read,
                highest_order, status_unreadable, after_seq, last_seq
                FROM lane LEFT JOIN skipped USING (conversation)";
-    query_rows(connection, sql, [], |row| {
+    query_rows(connection, &format!("{sql} {condition}"), parameters, |row| {
         let seq = |column: usize| row.get(column).map(Seq);
         let unreadable: String = row.get(11).map_err(store_error)?;
         let after: Option<u64> = row.get(12).map_err(store_error)?;

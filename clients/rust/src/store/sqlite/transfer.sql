@@ -4,5 +4,6 @@ DELETE FROM secret;
 DELETE FROM outbox;
 DELETE FROM refused;
 DELETE FROM node;
+DELETE FROM named_value;
 DELETE FROM lane;
 DELETE FROM device;

@@ -113,6 +113,16 @@ fn apply_simple_record(connection: &Connection, record: &Record) -> Result<()> {
             execute(connection, sql, params![ticket, order.map(|order| order.0)])
         }
         Record::Refused { ticket, problem } => move_to_refused(connection, *ticket, problem),
+        Record::RefusalDismissed { ticket } => {
+            execute(connection, "DELETE FROM refused WHERE ticket = ?1", [ticket])
+        }
+        Record::Value { key, value: Some(value) } => {
+            let sql = "INSERT OR REPLACE INTO named_value VALUES (?1, ?2)";
+            execute(connection, sql, params![key, value])
+        }
+        Record::Value { key, value: None } => {
+            execute(connection, "DELETE FROM named_value WHERE name = ?1", [key])
+        }
         Record::ChannelHead { conversation, last_change } => {
             apply_channel_head(connection, *conversation, *last_change)
         }

@@ -19,7 +19,7 @@ use tests::authorisation::{
 };
 use tests::encrypted_bodies::{ciphertext_body, key_change_body};
 use tests::with_timeout;
-use transport::web_transport_cert::CertificateHash;
+use transport::tls::CertificateHash;
 use transport::{ClientTls, Encoding, FramedConnection};
 
 /// The schema of the binary client frames.

@@ -1,0 +1,296 @@
+//! Hands unread messages to a bot, with the user's read position as the consumer's offset.
+//!
+//! Delivery cannot be the offset: a device confirms a message before the bot has handled it, and a
+//! bot that has lost its directory is a new device, which starts at the end. The read position belongs
+//! to the user and is replicated, so a bot needs no storage of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chat::{ConversationId, Seq};
+use futures::StreamExt as _;
+use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::sync::broadcast::error::RecvError;
+
+use super::conversations::address_of;
+use super::history::{self, PAGE_MAX, StoredMessages};
+use super::peer::Address;
+use super::shared::{Backoff, Shared};
+use super::{
+    ConnectionState, ConversationFilter, Event, Message, MessageEncryption, Messenger, Result,
+    SynodError,
+};
+use crate::Client;
+use crate::core::Confirmation;
+use crate::store::Store;
+use crate::task::Command;
+
+/// How many conversations are handled at the same time.
+const CONCURRENCY_MAX: usize = 16;
+/// The next page of unread conversations is fetched when fewer than this many are being worked on.
+const SCAN_BELOW: usize = 200;
+/// The most conversations whose offset is remembered. Any other costs a request.
+const OFFSETS_MAX: usize = 10_000;
+
+/// Why a handler of [`Messenger::consume`] has failed.
+pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
+
+impl Messenger {
+    /// Calls `handler` for each message of another user that this user has not read, and marks the
+    /// message as read when the handler has succeeded. It starts with those that arrived while the
+    /// program was not running, and returns when the client stops.
+    ///
+    /// The messages of a conversation are handled in order, and up to 16 conversations at the same
+    /// time. If the handler fails, it gets the same message again after a pause, unless it has failed
+    /// with a [`SynodError::Refused`] or [`SynodError::InvalidInput`], which would only repeat.
+    ///
+    /// A crash between the handler and the mark would cause a second answer. To prevent that, answer
+    /// with `reply_to`: a message that has such an answer is not handled again. Deleted messages,
+    /// notices, and encrypted messages that this device cannot read or trust are skipped.
+    ///
+    /// ```no_run
+    /// # use synod_client::messenger::*;
+    /// # async fn example(messenger: Messenger) -> Result<()> {
+    /// let messages = &messenger.messages();
+    /// messenger
+    ///     .consume(|message| async move {
+    ///         let echo = NewMessage { reply_to: Some(message.seq), ..NewMessage::text(message.text) };
+    ///         messages.enqueue(&message.peer, echo).await?;
+    ///         Ok(())
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`SynodError::SignedOut`] or [`SynodError::Storage`] if the client cannot go on, and the code
+    /// `conflict` if it has a consumer already.
+    pub async fn consume<F>(&self, handler: impl Fn(Message) -> F + Sync) -> Result<()>
+    where
+        F: Future<Output = std::result::Result<(), HandlerError>> + Send,
+    {
+        let shared = &*self.shared;
+        let conflict = |_| SynodError::refused("conflict", "this client has a consumer already");
+        let _only = shared.consumer.try_lock().map_err(conflict)?;
+        let handler = &|message| Box::pin(handler(message)) as BoxFuture<'_, _>;
+        let permits = Semaphore::new(CONCURRENCY_MAX);
+        Box::pin(Consumer { shared, handler, permits, offsets: Mutex::default() }.run()).await
+    }
+}
+
+type Handler<'a> =
+    dyn Fn(Message) -> BoxFuture<'a, std::result::Result<(), HandlerError>> + Sync + 'a;
+
+struct Consumer<'a, 'h> {
+    shared: &'a Shared,
+    handler: &'a Handler<'h>,
+    permits: Semaphore,
+    /// Up to which seq each conversation has been handled.
+    offsets: Mutex<BTreeMap<ConversationId, u64>>,
+}
+
+impl Consumer<'_, '_> {
+    async fn run(self) -> Result<()> {
+        let mut events = self.shared.events.subscribe();
+        let mut connection = self.shared.watch_connection();
+        connection.mark_changed();
+        // The conversations in `running`, and those among them that have had another message since.
+        let (mut busy, mut repeat) = (BTreeSet::new(), BTreeSet::new());
+        let mut running = FuturesUnordered::new();
+        let mut scan: Option<BoxFuture<'_, _>> = None;
+        loop {
+            let mut due = Vec::new();
+            tokio::select! {
+                _ = connection.changed() => match self.shared.connection() {
+                    ConnectionState::Stopped => return Ok(()),
+                    ConnectionState::SignedOut { .. } | ConnectionState::Failed { .. } => {
+                        return Err(self.shared.why_not_running());
+                    }
+                    // A node delivers neither a channel's earlier posts nor what preceded this device.
+                    ConnectionState::Online { is_caught_up: true, .. } => scan = Some(Box::pin(self.scan(None))),
+                    _ => {}
+                },
+                event = events.recv() => match event {
+                    Ok(Event::MessageReceived { message }) if !message.is_own => {
+                        due.extend(self.shared.address(&message.peer));
+                    }
+                    Err(RecvError::Lagged(_)) => scan = Some(Box::pin(self.scan(None))),
+                    _ => {}
+                },
+                Some((found, next)) = OptionFuture::from(scan.as_mut().filter(|_| busy.len() < SCAN_BELOW)) => {
+                    due = found;
+                    scan = Option::map(next, |after| Box::pin(self.scan(Some(after))) as BoxFuture<'_, _>);
+                }
+                Some(address) = running.next() => {
+                    let address: Address = address;
+                    busy.remove(&address.id);
+                    due.extend(repeat.remove(&address.id).then_some(address));
+                }
+            }
+            for address in due {
+                if busy.insert(address.id) {
+                    running.push(Box::pin(self.drain(address)));
+                } else {
+                    repeat.insert(address.id);
+                }
+            }
+        }
+    }
+
+    /// Returns a page of the conversations with unread messages, and the cursor of the next.
+    async fn scan(&self, after: Option<String>) -> (Vec<Address>, Option<String>) {
+        let filter = &ConversationFilter { unread: Some(true), ..ConversationFilter::default() };
+        let after = after.as_deref();
+        let mut backoff = Backoff::default();
+        loop {
+            self.shared.wait_until_online().await;
+            match self
+                .shared
+                .call(|client| async move { client.conversations(filter, after, PAGE_MAX).await })
+                .await
+            {
+                Ok(page) => {
+                    let found =
+                        page.conversations.iter().filter_map(|it| address_of(self.shared, it));
+                    // Those that cannot be read now are tried until they can.
+                    let unavailable = page.unavailable.iter().filter_map(|it| {
+                        Address::of_names(
+                            &self.shared.user,
+                            it.user_id.as_deref(),
+                            it.group_id.as_deref(),
+                        )
+                    });
+                    return (found.chain(unavailable).collect(), page.next_after);
+                }
+                Err(_) => backoff.wait(self.shared).await,
+            }
+        }
+    }
+
+    /// Handles all unread messages of a conversation, and returns its address.
+    async fn drain(&self, address: Address) -> Address {
+        let mut backoff = Backoff::default();
+        loop {
+            let permit = self.permits.acquire().await;
+            match Box::pin(self.handle_page(&address)).await {
+                Ok(true) => backoff = Backoff::default(),
+                Ok(false) => return address,
+                // The user is no longer a member.
+                Err(error) if error.is_permanent() => return address,
+                Err(error) => {
+                    tracing::warn!(%error, "a message will be handled again");
+                    drop(permit);
+                    backoff.wait(self.shared).await;
+                }
+            }
+        }
+    }
+
+    /// Handles the next page of a conversation. Returns whether there may be another.
+    async fn handle_page(&self, address: &Address) -> Result<bool> {
+        // Not `call`: a handler that has begun should finish, even if the client is suspended.
+        let Some((stored, offset)) = self
+            .shared
+            .call(|client| async move { self.next_page(&client, address).await })
+            .await?
+        else {
+            return Ok(false);
+        };
+        let own =
+            stored.frames.iter().filter(|message| message.sender == self.shared.user.as_str());
+        let mut answered =
+            BTreeSet::from_iter(own.filter_map(|message| Some(message.body.as_ref()?.reply_to)));
+        answered.extend(stored.pending.iter().filter_map(|message| message.reply_to));
+        let page = stored
+            .frames
+            .iter()
+            .filter(|message| (offset.start..offset.end).contains(&message.seq));
+        for frame in page {
+            match stored.present(self.shared, address, frame, &[]) {
+                // Its delivery will decrypt it, and cause another visit.
+                Some(Message { encryption: MessageEncryption::Waiting, .. }) => return Ok(false),
+                Some(message) if is_for_handler(&message) && !answered.contains(&message.seq) => {
+                    self.handle(message).await?;
+                }
+                _ => {}
+            }
+            self.advance(address.id, frame.seq).await?;
+        }
+        self.advance(address.id, offset.end - 1).await?;
+        Ok(true)
+    }
+
+    /// Returns the range of seqs to handle next, if there is one, with its stored messages and the
+    /// newest ones, among which are the answers.
+    async fn next_page(
+        &self,
+        client: &Client,
+        address: &Address,
+    ) -> Result<Option<(StoredMessages, std::ops::Range<u64>)>> {
+        let id = address.id;
+        let known = self.offsets.lock().get(&id).copied();
+        let offset = match known {
+            Some(offset) => offset,
+            None => {
+                let Some(entry) = client.conversation(id).await? else { return Ok(None) };
+                let local = client.query_store(move |store| store.progress(id)).await?.local.read.0;
+                entry.read.max(entry.cleared_up_to.unwrap_or(0)).max(local)
+            }
+        };
+        let fetched = history::fetch_after(client, address, offset, PAGE_MAX).await?;
+        let Some(last) =
+            fetched.messages.last().map(|message| message.seq).filter(|last| *last > offset)
+        else {
+            self.remember(id, offset);
+            return Ok(None);
+        };
+        let (end, count) = (last.saturating_add(1), fetched.messages.len());
+        let select = move |store: &mut dyn Store| {
+            let page = crate::timeline::page(store, id, Some(Seq(end)), count)?;
+            Ok(vec![page, crate::timeline::page(store, id, None, PAGE_MAX as usize)?])
+        };
+        let mut stored = StoredMessages::read(self.shared, client, id, select).await?;
+        stored.frames.sort_by_key(|message| message.seq);
+        stored.frames.dedup_by_key(|message| message.seq);
+        Ok(Some((stored, offset + 1..end)))
+    }
+
+    async fn handle(&self, message: Message) -> Result<()> {
+        let Err(error) = (self.handler)(message).await else { return Ok(()) };
+        match error.downcast_ref::<SynodError>() {
+            Some(refusal @ (SynodError::Refused { .. } | SynodError::InvalidInput { .. }))
+                if refusal.is_permanent() =>
+            {
+                tracing::warn!(%error, "a message is skipped, because its handler was refused");
+                Ok(())
+            }
+            _ => Err(SynodError::unavailable(format!("the handler failed: {error}"))),
+        }
+    }
+
+    async fn advance(&self, conversation: ConversationId, seq: u64) -> Result<()> {
+        self.remember(conversation, seq);
+        let reached = Confirmation { seq: Seq(seq), read: true };
+        Ok(self
+            .shared
+            .client()?
+            .command(Command::Confirm { conversation, reached, reply: None })
+            .await?)
+    }
+
+    fn remember(&self, conversation: ConversationId, seq: u64) {
+        let mut offsets = self.offsets.lock();
+        if offsets.len() >= OFFSETS_MAX {
+            offsets.pop_first();
+        }
+        offsets.insert(conversation, seq);
+    }
+}
+
+fn is_for_handler(message: &Message) -> bool {
+    let is_trusted =
+        matches!(message.encryption, MessageEncryption::Plaintext | MessageEncryption::Decrypted);
+    is_trusted && message.is_countable() && !message.is_system
+}

@@ -1,0 +1,283 @@
+//! Turning end-to-end encryption on, approving the user's devices, and verifying contacts. The rules
+//! are in `docs/reference/end-to-end-encryption.md`.
+
+use std::time::Duration;
+
+use super::peer::{Address, parse_user};
+use super::shared::{Scope, Shared};
+use super::{Messenger, Peer, Result, SynodError};
+use crate::{ApprovalCode, Client, IdentityError, IdentityStatus, NewDevice, Verification};
+
+/// How often the keys are asked whether they know yet if a conversation is encrypted.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long that may take while a node is connected.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// End-to-end encryption. Once a member has turned it on in a conversation, every client encrypts and
+/// decrypts there by itself, so a bot needs none of these calls.
+///
+/// ```no_run
+/// # use synod_client::messenger::*;
+/// # async fn example(messenger: Messenger) -> Result<()> {
+/// let encryption = messenger.encryption();
+/// encryption.enable(&Peer::user("bob")).await?;
+/// let number = encryption.safety_number("bob").await?;
+/// // Only after the user has compared it with the number on Bob's screen:
+/// encryption.verify("bob", &number).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Encryption(pub(super) Messenger);
+
+/// A device of some user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UserDevice {
+    /// The user that the device claims to belong to. Only verifying that user proves it.
+    pub user_id: String,
+    /// The device's id.
+    pub device_id: String,
+}
+
+/// Whether this device may act for the user's identity, which safety numbers are made of.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DeviceApproval {
+    /// It can show safety numbers, verify contacts and approve other devices.
+    Approved,
+    /// It waits for the user to type its code on an approved device, or to enter the recovery key.
+    Unapproved {
+        /// The code to show. The user must never send it in a message.
+        code: String,
+    },
+    /// Another device has reset the identity, so this one needs approval again.
+    Superseded {
+        /// The code to show.
+        code: String,
+    },
+}
+
+/// What this device knows about the encryption of a conversation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncryptionDetails {
+    /// Whether messages are encrypted, or wait until they can be.
+    pub is_encrypted: bool,
+    /// Whether this device has the keys.
+    pub has_keys: bool,
+    /// The other members who have a device in the conversation.
+    pub members: Vec<MemberVerification>,
+    /// The ids of the users because of whom messages wait: a verified contact, or this user, has a
+    /// device here that they have not approved, or a new identity.
+    pub paused_by: Vec<String>,
+    /// The unapproved devices that have been here. Show them until the user dismisses them.
+    pub warnings: Vec<UserDevice>,
+}
+
+/// What the verification of a member says about them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberVerification {
+    /// The member's id.
+    pub user_id: String,
+    /// Whether they are verified.
+    pub state: VerificationState,
+    /// The ids of their devices that can read the conversation.
+    pub device_ids: Vec<String>,
+}
+
+/// Whether a contact is verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VerificationState {
+    /// No. Their new devices are announced, but pause nothing.
+    Unverified,
+    /// Yes, and they have approved all of their devices here.
+    Verified,
+    /// Yes, but they have or had a device here that they have not approved.
+    UnapprovedDevice,
+    /// They have another identity now. Sending is paused until they are verified again, or unverified.
+    Changed,
+}
+
+impl From<NewDevice> for UserDevice {
+    fn from(NewDevice { user, device }: NewDevice) -> UserDevice {
+        UserDevice { user_id: user.to_string(), device_id: device.to_string() }
+    }
+}
+
+impl Encryption {
+    /// Turns encryption on for good, and returns when this device has the keys. In a group it needs an
+    /// owner or admin. Messages that are queued after the call wait for the keys.
+    ///
+    /// # Errors
+    /// [`SynodError::Pending`] if that takes more than 30 s; the request then stays. Any refusal ends
+    /// it, and fails the messages that waited: `no_reader` if no other member has a device that could
+    /// decrypt, `not_allowed`, `too_many_members`, `unsupported_in_channel` or `encryption_refused`.
+    pub async fn enable(&self, peer: &Peer) -> Result<()> {
+        let (shared, address) = (&self.0.shared, self.0.shared.address(peer)?);
+        let id = address.id;
+        let enable = |client: Client| async move {
+            let was_requested = client.is_known_encrypted(id).await;
+            // The request comes first, since a node could delay the check until the next message has
+            // left as plaintext.
+            let mut encrypt = Box::pin(client.encrypt(address.to.clone()));
+            let check = async {
+                if was_requested { Ok(()) } else { client.check_can_encrypt(&address.to).await }
+            };
+            let result = tokio::select! {
+                biased;
+                result = &mut encrypt => result,
+                checked = check => match checked {
+                    Ok(()) | Err(crate::EncryptError::Unreachable) => encrypt.await,
+                    refused => refused,
+                },
+            };
+            let result = result.map_err(SynodError::from);
+            if !was_requested && result.as_ref().is_err_and(SynodError::is_permanent) {
+                // Another member may have succeeded meanwhile.
+                if client.cancel_encryption(&address.to).await
+                    == Err(crate::EncryptError::AlreadyEncrypted)
+                {
+                    return Ok(());
+                }
+            }
+            result
+        };
+        let result = shared.call(enable).await;
+        shared.notify(Scope::Conversation(id));
+        result
+    }
+
+    /// Withdraws a request for encryption that is still waiting. The messages that waited for it fail,
+    /// and later ones are sent unencrypted, so call it only when the user asks.
+    ///
+    /// # Errors
+    /// The code `conflict` if the conversation is encrypted.
+    pub async fn cancel(&self, peer: &Peer) -> Result<()> {
+        let address = self.0.shared.address(peer)?;
+        Ok(self.0.shared.client()?.cancel_encryption(&address.to).await?)
+    }
+
+    /// Returns the state of a conversation's encryption, from this device's keys. Ask again when its
+    /// timeline changes, and after `Event::VerificationChanged`.
+    pub async fn details(&self, peer: &Peer) -> Result<EncryptionDetails> {
+        let (address, client) = (self.0.shared.address(peer)?, self.0.shared.client()?);
+        // This also starts looking up the devices that are not known to be approved.
+        let is_encrypted = client.is_encrypted(&address.to).await? == Some(true);
+        let id = address.id;
+        let member = |member: e2ee::MemberVerification| MemberVerification {
+            user_id: member.user.to_string(),
+            state: match member.state {
+                Verification::Unverified => VerificationState::Unverified,
+                Verification::Verified => VerificationState::Verified,
+                Verification::UnapprovedDevice => VerificationState::UnapprovedDevice,
+                Verification::Changed => VerificationState::Changed,
+            },
+            device_ids: member.devices.iter().map(ToString::to_string).collect(),
+        };
+        let read = move |keys: &mut e2ee::Keyring| EncryptionDetails {
+            is_encrypted,
+            has_keys: keys.has_keys(id),
+            members: keys.verifications(id).into_iter().map(member).collect(),
+            paused_by: keys.paused_by(id).iter().map(ToString::to_string).collect(),
+            warnings: keys.warnings_in(id).into_iter().map(UserDevice::from).collect(),
+        };
+        client.with_keys(read).await?.ok_or_else(|| IdentityError::NoKeys.into())
+    }
+
+    /// Returns the 60 digits that this user and a contact compare. If they are equal on both sides,
+    /// each has the other's real identity.
+    ///
+    /// # Errors
+    /// The code `device_not_approved`, or `no_identity` if the contact has no approved device.
+    pub async fn safety_number(&self, user_id: &str) -> Result<String> {
+        let user = parse_user("user_id", user_id)?;
+        self.0.shared.call(|client| async move { client.safety_number(&user).await }).await
+    }
+
+    /// Remembers that the user has compared `safety_number` with a contact. From then on, sending
+    /// pauses while either of them has a device in a conversation that they have not approved.
+    ///
+    /// # Errors
+    /// The code `safety_number_changed` if the number is not the current one.
+    pub async fn verify(&self, user_id: &str, safety_number: &str) -> Result<()> {
+        let user = parse_user("user_id", user_id)?;
+        self.0.shared.call(|client| async move { client.verify(&user, safety_number).await }).await
+    }
+
+    /// Removes a contact's verification, which resumes the conversations that it has paused.
+    pub async fn unverify(&self, user_id: &str) -> Result<()> {
+        Ok(self.0.shared.client()?.unverify(&parse_user("user_id", user_id)?).await?)
+    }
+
+    /// Ends the warnings about a user's unapproved devices. Call it only when the user asks.
+    pub async fn dismiss_warnings(&self, user_id: &str) -> Result<()> {
+        Ok(self.0.shared.client()?.dismiss_warnings(&parse_user("user_id", user_id)?).await?)
+    }
+
+    /// Returns whether this device is approved. A user's first device approves itself. When this
+    /// returns, the cluster has the device's keys, so others can encrypt for it.
+    pub async fn approval(&self) -> Result<DeviceApproval> {
+        Ok(
+            match self.0.shared.call(|client| async move { client.identity_status().await }).await?
+            {
+                IdentityStatus::Approved => DeviceApproval::Approved,
+                IdentityStatus::Unapproved(code) => {
+                    DeviceApproval::Unapproved { code: code.to_string() }
+                }
+                IdentityStatus::Superseded(code) => {
+                    DeviceApproval::Superseded { code: code.to_string() }
+                }
+            },
+        )
+    }
+
+    /// Waits until another device has approved this one.
+    pub async fn wait_for_approval(&self) -> Result<()> {
+        self.0.shared.call(|client| async move { client.wait_for_approval().await }).await
+    }
+
+    /// Approves the user's other device that shows `code`.
+    ///
+    /// # Errors
+    /// The codes `invalid_approval_code`, `wrong_approval_code`, `device_outdated` and
+    /// `device_not_approved`.
+    pub async fn approve_device(&self, code: &str) -> Result<()> {
+        let code: ApprovalCode = code.parse().map_err(IdentityError::from)?;
+        self.0.shared.call(|client| async move { client.approve_device(&code).await }).await
+    }
+
+    /// Gives the user a new identity, if no approved device and no recovery key is left. Their
+    /// contacts are warned, and must verify them again.
+    ///
+    /// # Errors
+    /// The code `reset_blocked`: sign out the devices that the user does not know.
+    pub async fn reset_identity(&self) -> Result<()> {
+        self.0.shared.call(|client| async move { client.reset_identity().await }).await
+    }
+}
+
+/// Returns whether a conversation is encrypted. If the keys do not know, it waits until they have
+/// asked the cluster.
+pub(super) async fn is_encrypted(
+    shared: &Shared,
+    client: &Client,
+    address: &Address,
+) -> Result<bool> {
+    let id = address.id;
+    let wait = async {
+        loop {
+            if let Some(is_encrypted) = client.is_encrypted(&address.to).await? {
+                return Ok(is_encrypted);
+            }
+            if client.with_keys(move |keys| keys.has_given_up(id)).await? == Some(true) {
+                return Err(SynodError::refused(
+                    "not_a_member",
+                    "the user has no such conversation",
+                ));
+            }
+            shared.wait_until_online().await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let unknown =
+        || SynodError::unavailable("no node has said whether the conversation is encrypted");
+    tokio::time::timeout(LOOKUP_TIMEOUT, wait).await.unwrap_or_else(|_| Err(unknown()))
+}

@@ -1,0 +1,502 @@
+//! This device's copy of the top of the user's conversation list.
+//!
+//! An account may have 100,000 conversations, so the copy has only the pages that a view has asked
+//! for. One token names the changes that it has not seen, whatever filter a page was loaded with.
+//! While a view is open, a task fetches those changes whenever something has happened.
+//!
+//! A message arrives before the cluster's list shows it, or while no view is open, and an own message
+//! may be written offline. Such conversations are *recent*: they are moved to the top at once, until
+//! their entry has been fetched again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::conversations::{self as api, ConversationPage};
+use chat::ConversationId;
+use proto::ProblemCode;
+use proto::time::parse_rfc3339;
+use serde::{Deserialize, Serialize};
+
+use super::message::written_at_ms;
+use super::peer::Address;
+use super::queue::Work;
+use super::shared::{Backoff, Scope, Shared};
+use super::{ConversationFilter, Result, UnreadTotal, values};
+use crate::Client;
+use crate::conversation_list::page_path;
+use crate::store::Record;
+use crate::task::Command;
+
+/// The least time between two requests for changes.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The most entries that a node returns at once.
+pub(super) const PAGE_MAX: u32 = 100;
+/// With more pages of changes than this, starting over is cheaper.
+const CHANGE_PAGES_MAX: usize = 10;
+/// The most entries that one update fetches singly.
+const SINGLE_FETCHES_MAX: usize = 16;
+/// The copy starts over when it has more entries than this, and no list is on screen.
+const ENTRIES_MAX: usize = 5000;
+/// The most conversations that are remembered as recent.
+const RECENT_MAX: usize = 1000;
+
+/// An entry as the cluster last reported it.
+#[derive(Debug, Clone)]
+pub(super) struct Entry {
+    pub(super) address: Address,
+    pub(super) fields: api::Conversation,
+    pub(super) active_at_ms: u64,
+}
+
+/// How far the list with one filter is loaded.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    /// `None` at the end of the list.
+    pub(super) next_after: Option<String>,
+    /// The pages had every entry that was active at this time or later.
+    pub(super) oldest_ms: u64,
+}
+
+/// The part of the state that is stored under the key `list`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ListProgress {
+    /// Names the changes that have not been applied. `None` before the first page.
+    token: Option<String>,
+    /// By the path of a filter's first page.
+    cursors: BTreeMap<String, Cursor>,
+    pub(super) total: Option<UnreadTotal>,
+    /// The entries account for all messages that were received up to this time.
+    settled_until_ms: u64,
+    /// The conversations that this device has read further than their entry says, and how far.
+    pub(super) read_ahead: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Recent {
+    pub(super) address: Address,
+    pub(super) at_ms: u64,
+    /// The time is that of the cluster's clock, and not of a message that this device has written.
+    is_received: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ListState {
+    pub(super) entries: BTreeMap<ConversationId, Entry>,
+    pub(super) recent: BTreeMap<ConversationId, Recent>,
+    /// The conversations that the cluster could not read, because their shard is unavailable.
+    pub(super) unavailable: BTreeMap<ConversationId, Address>,
+    pub(super) progress: ListProgress,
+    /// Whether the changes have been fetched during this run.
+    pub(super) is_synced: bool,
+    /// The entries to fetch singly.
+    stale: BTreeSet<ConversationId>,
+    /// Every view that shows entries holds a clone of this, so that the task knows of them.
+    pub(super) views: Arc<()>,
+    /// The same for the views of a list, and for those of the unread total.
+    pub(super) list_views: Arc<()>,
+    pub(super) total_views: Arc<()>,
+}
+
+fn entry_key(id: ConversationId) -> String {
+    format!("entry/{id}")
+}
+
+impl ListState {
+    pub(super) fn cursor(&self, filter: &ConversationFilter) -> Option<&Cursor> {
+        self.progress.cursors.get(&page_path(filter, None, 0))
+    }
+
+    fn note(&mut self, recent: Recent) {
+        if self.recent.get(&recent.address.id).is_none_or(|old| old.at_ms <= recent.at_ms) {
+            self.recent.insert(recent.address.id, recent);
+        }
+        if self.recent.len() > RECENT_MAX {
+            let oldest = self.recent.values().min_by_key(|it| it.at_ms).map(|it| it.address.id);
+            oldest.and_then(|id| self.recent.remove(&id));
+        }
+    }
+
+    pub(super) fn progress_record(&self) -> Record {
+        values::put("list", &self.progress)
+    }
+}
+
+/// Changes to the copy, which are stored and announced together.
+struct Batch<'a> {
+    shared: &'a Shared,
+    records: Vec<Record>,
+    changed: Vec<ConversationId>,
+    /// The conversations in which more messages have expired, and up to which seq.
+    expired: Vec<(ConversationId, u64)>,
+}
+
+impl<'a> Batch<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        Batch { shared, records: Vec::new(), changed: Vec::new(), expired: Vec::new() }
+    }
+
+    fn insert(&mut self, list: &mut ListState, fields: api::Conversation) {
+        let Some(entry) = Entry::new(self.shared, fields) else { return };
+        let (id, fields) = (entry.address.id, &entry.fields);
+        list.unavailable.remove(&id);
+        list.progress
+            .read_ahead
+            .retain(|other, read| *other != fields.conversation_id.0 || *read > fields.read);
+        let old = list.entries.get(&id).map(|old| &old.fields);
+        if fields.expired_up_to > old.map_or(0, |old| old.expired_up_to) {
+            self.expired.push((id, fields.expired_up_to));
+        }
+        self.records.push(values::put(entry_key(id), fields));
+        self.changed.push(id);
+        list.entries.insert(id, entry);
+    }
+
+    fn remove(&mut self, list: &mut ListState, id: ConversationId) {
+        list.unavailable.remove(&id);
+        list.progress.read_ahead.remove(&id.to_string());
+        if list.entries.remove(&id).is_some() {
+            self.records.push(values::delete(entry_key(id)));
+            self.changed.push(id);
+        }
+    }
+
+    fn apply_page(&mut self, list: &mut ListState, page: ConversationPage) {
+        page.removed.iter().filter_map(|id| id.parse().ok()).for_each(|id| self.remove(list, id));
+        page.conversations
+            .into_iter()
+            .chain(page.hidden)
+            .for_each(|entry| self.insert(list, entry));
+        for entry in page.unavailable {
+            let names = (entry.user_id.as_deref(), entry.group_id.as_deref());
+            if let Some(address) = Address::of_names(&self.shared.user, names.0, names.1) {
+                self.changed.push(address.id);
+                list.unavailable.insert(address.id, address);
+            }
+        }
+    }
+
+    async fn finish(mut self, client: &Client) -> Result<()> {
+        self.records.push(self.shared.list.lock().progress_record());
+        values::write(client, self.records).await?;
+        for (conversation, up_to) in self.expired {
+            client.command(Command::DiscardCleared { conversation, up_to }).await?;
+        }
+        self.changed.into_iter().for_each(|id| self.shared.notify(Scope::Conversation(id)));
+        self.shared.notify(Scope::List);
+        Ok(())
+    }
+}
+
+impl Entry {
+    pub(super) fn new(shared: &Shared, fields: api::Conversation) -> Option<Entry> {
+        let address =
+            Address::of_names(&shared.user, fields.user_id.as_deref(), fields.group_id.as_deref())?;
+        let active_at_ms = parse_rfc3339(&fields.last_activity).unwrap_or_default().0;
+        Some(Entry { address, fields, active_at_ms })
+    }
+}
+
+impl Shared {
+    /// Notes a message that has arrived, with the cluster's time.
+    pub(super) fn note_activity(&self, address: &Address, at_ms: u64) {
+        self.note_recent(Recent { address: address.clone(), at_ms, is_received: true });
+    }
+
+    /// Notes a message that the user has just written.
+    pub(super) fn note_own_message(&self, address: &Address) {
+        let at_ms = crate::entropy::unix_time_ms();
+        self.note_recent(Recent { address: address.clone(), at_ms, is_received: false });
+    }
+
+    fn note_recent(&self, recent: Recent) {
+        let id = recent.address.id;
+        self.list.lock().note(recent);
+        self.notify(Scope::Conversation(id));
+        self.list_due.notify_one();
+    }
+
+    /// Notes that a conversation has changed. If the copy lacks it, the list's changes may bring it.
+    pub(super) fn refetch_entry_if_known(&self, id: ConversationId) {
+        let mut list = self.list.lock();
+        if list.entries.contains_key(&id) {
+            list.stale.insert(id);
+        }
+        self.list_due.notify_one();
+    }
+}
+
+/// Reads the copy from the store, and finds the conversations that have been active since.
+pub(super) async fn load(shared: &Shared, client: &Client) -> Result<()> {
+    let (progress, entries, newest, outbox) = client
+        .query_store(|store| {
+            let progress = values::read::<ListProgress>(store, "list")?.unwrap_or_default();
+            let entries = values::read_all::<api::Conversation>(store, "entry/")?;
+            let mut outbox = store.pending()?;
+            outbox.extend(store.refusals()?.into_iter().map(|refused| refused.message));
+            Ok((progress, entries, store.newest_messages(RECENT_MAX)?, outbox))
+        })
+        .await?;
+    let mut written = Vec::new();
+    for (address, work) in shared.queue.lock().all() {
+        if let Work::Send(staged) = work {
+            written.push((
+                address.clone(),
+                written_at_ms(staged.message.message_id.as_deref().unwrap_or_default()),
+            ));
+        }
+    }
+    written.extend(outbox.iter().filter_map(|send| {
+        let address = Address::of_target(&shared.user, &send.request.to)?;
+        Some((address, written_at_ms(send.request.message_id.as_str())))
+    }));
+    let mut list = shared.list.lock();
+    let entries = entries.into_iter().filter_map(|(_, fields)| Entry::new(shared, fields));
+    list.entries = entries.map(|entry| (entry.address.id, entry)).collect();
+    for message in newest.iter().filter(|message| {
+        message.at_ms
+            >= progress.settled_until_ms.saturating_add(u64::from(progress.token.is_some()))
+    }) {
+        if let Some(address) = Address::of_message(&shared.user, message) {
+            list.note(Recent { address, at_ms: message.at_ms, is_received: true });
+        }
+    }
+    for (address, at_ms) in written {
+        list.note(Recent { address, at_ms, is_received: false });
+    }
+    (list.progress, list.is_synced) = (progress, false);
+    Ok(())
+}
+
+/// Fetches the next page of the list with `filter`.
+pub(super) async fn fetch_page(
+    shared: &Shared,
+    client: &Client,
+    filter: &ConversationFilter,
+    limit: u32,
+) -> Result<()> {
+    let _request = shared.list_request.lock().await;
+    let (after, oldest_ms) = match shared.list.lock().cursor(filter) {
+        Some(Cursor { next_after: None, .. }) => return Ok(()),
+        Some(cursor) => (cursor.next_after.clone(), cursor.oldest_ms),
+        None => (None, u64::MAX),
+    };
+    let page = match client.conversations(filter, after.as_deref(), limit).await {
+        // The cursor is from another version of the cluster.
+        Err(crate::RestError::Refused { status: 400, .. }) if after.is_some() => {
+            return start_over(shared, client).await;
+        }
+        page => page?,
+    };
+    let mut batch = Batch::new(shared);
+    apply_next_page(&mut batch, &mut shared.list.lock(), filter, oldest_ms, page);
+    batch.finish(client).await
+}
+
+fn apply_next_page(
+    batch: &mut Batch<'_>,
+    list: &mut ListState,
+    filter: &ConversationFilter,
+    oldest_ms: u64,
+    page: ConversationPage,
+) {
+    // A later token would skip changes to the entries of earlier pages.
+    list.progress.token.get_or_insert_with(|| page.token.clone());
+    let times = page.conversations.iter().filter_map(|entry| parse_rfc3339(&entry.last_activity));
+    let oldest_ms = times.map(|at| at.0).fold(oldest_ms, u64::min);
+    let cursor = Cursor { next_after: page.next_after.clone(), oldest_ms };
+    list.progress.cursors.insert(page_path(filter, None, 0), cursor);
+    batch.apply_page(list, page);
+}
+
+/// Fetches one entry, however old it is. Returns whether the user has such a conversation.
+pub(super) async fn fetch_entry(
+    shared: &Shared,
+    client: &Client,
+    id: ConversationId,
+) -> Result<bool> {
+    let _request = shared.list_request.lock().await;
+    fetch_entries(shared, client, vec![id]).await?;
+    Ok(shared.list.lock().entries.contains_key(&id))
+}
+
+/// Adds entries that a search has found.
+pub(super) async fn fetch_found(
+    shared: &Shared,
+    client: &Client,
+    path: &str,
+) -> Result<ConversationPage> {
+    let _request = shared.list_request.lock().await;
+    let page = client.fetch_entries(path).await?;
+    let mut batch = Batch::new(shared);
+    batch.apply_page(&mut shared.list.lock(), page.clone());
+    batch.finish(client).await.map(|()| page)
+}
+
+/// The caller holds `shared.list_request`. If some requests fail, the others still count.
+async fn fetch_entries(shared: &Shared, client: &Client, ids: Vec<ConversationId>) -> Result<()> {
+    let fetched = futures::future::join_all(ids.iter().map(|id| client.conversation(*id))).await;
+    let mut batch = Batch::new(shared);
+    let mut result = Ok(());
+    for (id, entry) in ids.into_iter().zip(fetched) {
+        let list = &mut shared.list.lock();
+        match entry {
+            Ok(Some(entry)) => batch.insert(list, entry),
+            Ok(None) => batch.remove(list, id),
+            Err(error) => {
+                list.stale.insert(id);
+                result = Err(error.into());
+            }
+        }
+    }
+    batch.finish(client).await.and(result)
+}
+
+/// Replaces the whole copy with the first page. The caller holds `shared.list_request`.
+async fn start_over(shared: &Shared, client: &Client) -> Result<()> {
+    let filter = ConversationFilter::default();
+    let page = client.conversations(&filter, None, PAGE_MAX / 2).await?;
+    let mut batch = Batch::new(shared);
+    {
+        let list = &mut shared.list.lock();
+        // Without a token there were no pages, but views may have fetched single entries.
+        if list.progress.token.take().is_some() {
+            Vec::from_iter(list.entries.keys().copied())
+                .into_iter()
+                .for_each(|id| batch.remove(list, id));
+        }
+        list.progress.cursors.clear();
+        list.unavailable.clear();
+        apply_next_page(&mut batch, list, &filter, u64::MAX, page);
+    }
+    batch.finish(client).await
+}
+
+/// Keeps the copy up to date while a view is open, until the run ends.
+pub(super) async fn keep_current(shared: Arc<Shared>, client: Client) {
+    let mut backoff = Backoff::default();
+    loop {
+        shared.list_due.notified().await;
+        shared.wait_until_online().await;
+        if Arc::strong_count(&shared.list.lock().views) == 1 {
+            continue;
+        }
+        match Box::pin(update(&shared, &client)).await {
+            Ok(is_complete) => {
+                backoff = Backoff::default();
+                tokio::time::sleep(UPDATE_INTERVAL).await;
+                if is_complete {
+                    continue;
+                }
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot update the conversation list");
+                backoff.wait(&shared).await;
+            }
+        }
+        shared.list_due.notify_one();
+    }
+}
+
+/// Fetches what has changed. Returns false if there is more to fetch.
+async fn update(shared: &Shared, client: &Client) -> Result<bool> {
+    let _request = shared.list_request.lock().await;
+    let (recent, mut stale, wants_total) = {
+        let list = shared.list.lock();
+        (list.recent.clone(), list.stale.clone(), Arc::strong_count(&list.total_views) > 1)
+    };
+    shared.list.lock().stale.clear();
+    let changed = fetch_changes(shared, client).await;
+    let changed = changed.inspect_err(|_| shared.list.lock().stale.extend(&stale))?;
+    let total = if wants_total { Some(client.unread().await) } else { None };
+    let unsent = conversations_with_unsent_messages(shared, client).await?;
+    let (settled, single, is_complete) = {
+        let mut list = shared.list.lock();
+        stale.retain(|id| !changed.contains(id));
+        let mut settled =
+            Vec::from_iter(recent.into_values().filter(|it| !unsent.contains(&it.address.id)));
+        // The cluster's list learns of a message a moment after its delivery.
+        let is_behind = |recent: &&Recent| {
+            let entry = list.entries.get(&recent.address.id);
+            entry.is_none_or(|entry| entry.active_at_ms < recent.at_ms)
+        };
+        stale.extend(settled.iter().filter(is_behind).map(|recent| recent.address.id));
+        stale.extend(list.unavailable.keys());
+        let single =
+            Vec::from_iter(std::iter::from_fn(|| stale.pop_first()).take(SINGLE_FETCHES_MAX));
+        settled.retain(|recent| !stale.contains(&recent.address.id));
+        list.stale.extend(&stale);
+        if let Some(Ok(total)) = &total {
+            list.progress.total = Some((*total).into());
+        }
+        (settled, single, stale.is_empty())
+    };
+    let fetched = fetch_entries(shared, client, single).await;
+    let mut batch = Batch::new(shared);
+    for old in settled.into_iter().filter(|_| fetched.is_ok()) {
+        let mut list = shared.list.lock();
+        if list.recent.get(&old.address.id).is_some_and(|now| now.at_ms == old.at_ms) {
+            list.recent.remove(&old.address.id);
+            batch.changed.push(old.address.id);
+        }
+        let entry_at_ms = list.entries.get(&old.address.id).map_or(0, |entry| entry.active_at_ms);
+        let at_ms = if old.is_received { old.at_ms } else { entry_at_ms };
+        list.progress.settled_until_ms = list.progress.settled_until_ms.max(at_ms);
+    }
+    shared.list.lock().is_synced = true;
+    batch.finish(client).await?;
+    total.transpose()?;
+    fetched.map(|()| is_complete)
+}
+
+/// Applies the changes since the token, and returns the conversations that they name.
+async fn fetch_changes(shared: &Shared, client: &Client) -> Result<BTreeSet<ConversationId>> {
+    let mut changed = BTreeSet::new();
+    for _ in 0..CHANGE_PAGES_MAX {
+        let token = {
+            let list = shared.list.lock();
+            let is_too_large =
+                list.entries.len() > ENTRIES_MAX && Arc::strong_count(&list.list_views) == 1;
+            list.progress.token.clone().filter(|_| !is_too_large)
+        };
+        let Some(token) = token else { break };
+        let page = match client.conversation_changes(&token, PAGE_MAX).await {
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Some(ProblemCode::CursorExpired | ProblemCode::InvalidRequest)
+                ) =>
+            {
+                break;
+            }
+            page => page?,
+        };
+        let is_last = page.next_after.is_none();
+        let mut batch = Batch::new(shared);
+        {
+            let list = &mut shared.list.lock();
+            list.progress.token = Some(page.token.clone());
+            batch.apply_page(list, page);
+        }
+        changed.extend(&batch.changed);
+        batch.finish(client).await?;
+        if is_last {
+            return Ok(changed);
+        }
+    }
+    start_over(shared, client).await.map(|()| BTreeSet::new())
+}
+
+async fn conversations_with_unsent_messages(
+    shared: &Shared,
+    client: &Client,
+) -> Result<BTreeSet<ConversationId>> {
+    let is_message = |(_, work): &(&Address, &Work)| matches!(work, Work::Send(_));
+    let mut ids = BTreeSet::from_iter(
+        shared.queue.lock().all().filter(is_message).map(|(address, _)| address.id),
+    );
+    ids.extend(client.pending_sends().await?.iter().map(|send| send.conversation));
+    ids.extend(client.refused_sends().await?.iter().map(|refused| refused.message.conversation));
+    Ok(ids)
+}

@@ -1,0 +1,133 @@
+//! Chooses the transport for each connection, and saves the tokens when they are renewed.
+//!
+//! - In the foreground, QUIC has a head start over WebSocket.
+//! - If QUIC fails where WebSocket works, UDP is blocked. The next connections then use WebSocket at
+//!   once, for an hour or until the network changes, also after a restart.
+//! - In the background, the connection is a WebSocket that is pinged rarely. QUIC cannot do that: a
+//!   node sets its keep-alive before it knows the client, and routers forget a UDP flow after 30 s.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, Either, select};
+use tokio_util::sync::CancellationToken;
+use transport::dial::websocket_with_keepalive;
+use transport::{DialError, Encoding, FramedConnection, KeepAlive, TransportKind};
+
+use super::session::Session;
+use super::shared::Shared;
+use super::{ConnectionState, TransportInUse};
+use crate::connector::{NetworkConnector, QUIC_HEAD_START};
+use crate::rest::RestClient;
+use crate::{Connector, Credentials, RestError, entropy};
+
+/// How long QUIC is left out after it has failed.
+const UDP_BLOCKED_FOR: Duration = Duration::from_secs(3600);
+
+type Dial = Result<FramedConnection, DialError>;
+
+#[derive(Clone)]
+pub(super) struct Network {
+    pub(super) shared: Weak<Shared>,
+    pub(super) session: Arc<Session>,
+    pub(super) rest: RestClient,
+    /// Looks names up, and tells `rest` about the nodes.
+    pub(super) directory: NetworkConnector,
+    pub(super) cancel: CancellationToken,
+}
+
+impl Network {
+    async fn connect(self, node: SocketAddr) -> Dial {
+        let blocked_for_ms = self
+            .session
+            .read(|file| file.udp_blocked_until_ms.saturating_sub(entropy::unix_time_ms()));
+        // More than the whole period means that the clock was set back.
+        let is_udp_blocked = (1..=UDP_BLOCKED_FOR.as_millis()).contains(&blocked_for_ms.into());
+        let connection = if self.session.is_in_background() {
+            self.websocket(node, KeepAlive::Slow).await?
+        } else if is_udp_blocked {
+            self.websocket(node, KeepAlive::Fast).await?
+        } else {
+            self.race(node).await?
+        };
+        if let Some(shared) = self.shared.upgrade() {
+            let is_quic = connection.kind == TransportKind::Quic;
+            shared.activity.lock().transport =
+                if is_quic { TransportInUse::Quic } else { TransportInUse::WebSocket };
+        }
+        Ok(connection)
+    }
+
+    /// Opens a WebSocket. Its failure is reported at once, while QUIC could only time out.
+    async fn websocket(&self, node: SocketAddr, keepalive: KeepAlive) -> Dial {
+        let tls = self.rest.http().tls();
+        let dialled = websocket_with_keepalive(tls, node, Encoding::Binary, None, keepalive).await;
+        if let (Err(error), Some(shared)) = (&dialled, self.shared.upgrade()) {
+            let offline = ConnectionState::Offline { reason: error.to_string() };
+            shared.set_connection(offline, |old| *old == ConnectionState::Connecting);
+        }
+        dialled
+    }
+
+    async fn race(&self, node: SocketAddr) -> Dial {
+        let tls = self.rest.http().tls().clone();
+        let quic = Box::pin(async move { transport::dial::quic(&tls, node).await });
+        let websocket = Box::pin(async {
+            tokio::time::sleep(QUIC_HEAD_START).await;
+            self.websocket(node, KeepAlive::Fast).await
+        });
+        match select(quic, websocket).await {
+            Either::Left((Ok(connection), _)) => Ok(connection),
+            Either::Left((Err(_), websocket)) => {
+                let connection = websocket.await?;
+                remember_blocked_udp(&self.session).await;
+                Ok(connection)
+            }
+            Either::Right((Err(error), quic)) => quic.await.map_err(|_| error),
+            Either::Right((Ok(connection), quic)) => {
+                // One lost packet also lets WebSocket win, so QUIC gets its full time.
+                let session = self.session.clone();
+                tokio::spawn(self.cancel.clone().run_until_cancelled_owned(async move {
+                    if quic.await.is_err() {
+                        remember_blocked_udp(&session).await;
+                    }
+                }));
+                Ok(connection)
+            }
+        }
+    }
+}
+
+async fn remember_blocked_udp(session: &Arc<Session>) {
+    let until_ms = entropy::unix_time_ms() + UDP_BLOCKED_FOR.as_secs() * 1000;
+    session.change(|file| file.udp_blocked_until_ms = until_ms);
+    // If it cannot be saved, the next start finds it out again.
+    let _ = session.save().await;
+}
+
+impl Connector for Network {
+    fn dial(&self, node: SocketAddr) -> BoxFuture<'static, Dial> {
+        Box::pin(self.clone().connect(node))
+    }
+
+    /// The new tokens are saved before they are used. Using an old refresh token after its successor
+    /// would end the session.
+    fn refresh(&self, old: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
+        let Network { session, rest, .. } = self.clone();
+        Box::pin(async move {
+            let new = session.renew(&rest, &old).await?;
+            session.set_credentials(Some(new.clone()));
+            session.save().await.map_err(|error| RestError::Unavailable(error.to_string()))?;
+            Ok(new)
+        })
+    }
+
+    fn resolve(&self, addresses: Vec<String>) -> BoxFuture<'static, Vec<SocketAddr>> {
+        self.directory.resolve(addresses)
+    }
+
+    fn set_nodes(&self, nodes: &[SocketAddr]) {
+        self.directory.set_nodes(nodes);
+    }
+}

@@ -1,0 +1,232 @@
+//! Supplies the text of a push notification, in a process other than the application's.
+//!
+//! A push names a conversation and a seq. If the application has not received that message, this
+//! copies the conversation's keys into memory, fetches what follows the store's cursor, applies the
+//! changes of keys among it, and decrypts the one message. The copy is then dropped. Since nothing is
+//! stored or confirmed, the application later receives and decrypts the same messages as usual.
+
+use std::time::Duration;
+
+use api_types::conversations::Conversation as Entry;
+use api_types::messages::HistoryPage;
+use chat::{CanonicalId, Seq, UserId};
+use e2ee::{Keyring, Received};
+use proto::frames;
+
+use super::message::frame_of_rest;
+use super::peer::{Address, parse_conversation, parse_seq};
+use super::session::{Session, rest_client};
+use super::shared::blocking;
+use super::{Message, MessengerOptions, Result, SynodError, TokenCallback, lifecycle};
+use crate::rest::RestClient;
+use crate::store::ConversationSnapshot;
+use crate::{
+    Credentials, EncryptionStatus, RestError, UnreadableReason, conversation_ids, relations,
+};
+
+/// The most messages before the notified one that are fetched to find the changes of keys.
+const EARLIER_MESSAGES_MAX: u64 = 1000;
+/// Small, because a page of key changes can have megabytes.
+const PAGE_SIZE: u32 = 50;
+
+/// What a notification shows.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NotificationContent {
+    /// The message. If its `encryption` says that it could not be read, show a general text.
+    pub message: Message,
+    /// The display name of its sender, and otherwise their id.
+    pub sender_name: String,
+    /// The display name of the group, if it was sent to one.
+    pub group_name: Option<String>,
+}
+
+/// Returns the message that a push notification is about, decrypted. `conversation_id` and `seq` are
+/// the push's `conversationId` and `sequence`. There is none if the message was deleted or is not one
+/// to show.
+///
+/// It only reads the directory, so it works in an iOS notification extension whether the app is
+/// running, suspended or gone. It does not make the user appear online, and marks nothing as
+/// delivered. Its memory does not grow with the number of conversations. `token` is needed only if
+/// the application signs in with JWTs, and is called if the stored one has expired.
+///
+/// ```no_run
+/// # use synod_client::messenger::*;
+/// # async fn example(options: MessengerOptions, conversation_id: &str, seq: u64) -> Result<()> {
+/// if let Some(content) = read_notification(options, conversation_id, seq, None).await? {
+///     println!("{}: {}", content.sender_name, content.message.text);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// [`SynodError::SignedOut`] without a session, and [`SynodError::Unavailable`] if the message is not
+/// stored and no node can be reached.
+pub async fn read_notification(
+    options: MessengerOptions,
+    conversation_id: &str,
+    seq: u64,
+    token: Option<TokenCallback>,
+) -> Result<Option<NotificationContent>> {
+    let id = CanonicalId {
+        conversation: parse_conversation(conversation_id)?,
+        seq: parse_seq("seq", seq)?,
+    };
+    let session = Session::new(options, token)?;
+    let (session, credentials, snapshot) = blocking(move || {
+        session.load()?;
+        let credentials = session.credentials().ok_or_else(lifecycle::no_session)?;
+        let snapshot = ConversationSnapshot::read(&session.store_path(), id)?;
+        Ok((session, credentials, snapshot))
+    })
+    .await?;
+    let mut config = session.config().await?;
+    config.nodes.extend(
+        snapshot
+            .nodes
+            .iter()
+            .filter(|node| !config.nodes.contains(node))
+            .copied()
+            .collect::<Vec<_>>(),
+    );
+    let rest = rest_client(&config)?.with_installation(credentials.installation_id.as_ref());
+    let me = credentials.user.clone();
+    let mut reader = Reader { session, rest, credentials };
+    let is_waiting = |it: &frames::Message| {
+        EncryptionStatus::of(it) == EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
+    };
+    let message = match snapshot.message.clone().filter(|stored| !is_waiting(stored)) {
+        Some(stored) => {
+            let mut messages = [stored];
+            relations::fold(&mut messages, snapshot.relations.clone(), Some(&keyring(&snapshot)?));
+            messages.into_iter().next()
+        }
+        None => Box::pin(reader.fetch_and_decrypt(&snapshot, id)).await?,
+    };
+    let shown = message.and_then(|it| Message::new(&me, &Address::of_message(&me, &it)?, &it));
+    let Some(message) = shown.filter(|message| !message.is_deleted) else { return Ok(None) };
+    let entry = Box::pin(reader.names(&me, id)).await;
+    let sender =
+        entry.iter().flat_map(|entry| &entry.profiles).find(|it| it.user_id.0 == message.sender);
+    let sender_name = sender.map(|it| it.display_name.clone()).filter(|name| !name.is_empty());
+    Ok(Some(NotificationContent {
+        sender_name: sender_name.unwrap_or_else(|| message.sender.clone()),
+        group_name: entry.and_then(|entry| entry.name),
+        message,
+    }))
+}
+
+struct Reader {
+    session: Session,
+    rest: RestClient,
+    credentials: Credentials,
+}
+
+impl Reader {
+    /// Sends a GET request. If the access token has expired, it gets one for this process alone. That
+    /// does not disturb the application: a refresh can be repeated until its result is used for
+    /// another refresh.
+    async fn get<T: serde::de::DeserializeOwned + 'static>(&mut self, path: &str) -> Result<T> {
+        match self.rest.fetch_json(&self.credentials.access_token, path).await {
+            Err(RestError::Refused { status: 401, .. }) => {
+                let renewed = self.session.renew(&self.rest, &self.credentials).await?;
+                self.credentials.access_token = renewed.access_token;
+                Ok(self.rest.fetch_json(&self.credentials.access_token, path).await?)
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Returns the conversation's entry, unless that takes long: names are not worth a late alert.
+    async fn names(&mut self, me: &UserId, id: CanonicalId) -> Option<Entry> {
+        let path = format!("/v1/conversations/{}", id.conversation);
+        let mut entry =
+            tokio::time::timeout(Duration::from_secs(2), self.get(&path)).await.ok()?.ok()?;
+        conversation_ids::check_entry(&mut entry, me, Some(id.conversation)).ok().map(|()| entry)
+    }
+
+    /// Returns the changes of keys after the seq `after`, followed by the message `id` if it exists.
+    async fn fetch(&mut self, id: CanonicalId, mut after: u64) -> Result<Vec<frames::Message>> {
+        let mut found = Vec::new();
+        while after < id.seq.0 {
+            let limit = (id.seq.0 - after).min(PAGE_SIZE.into());
+            let cursor = if after == 0 {
+                String::new()
+            } else {
+                format!("&after_id={}", CanonicalId { seq: Seq(after), ..id })
+            };
+            let page: HistoryPage = self
+                .get(&format!(
+                    "/v1/conversations/{}/messages?limit={limit}{cursor}",
+                    id.conversation
+                ))
+                .await?;
+            let messages = page.messages.into_iter().flat_map(|batch| batch.payload);
+            let messages =
+                Vec::from_iter(messages.map(|message| frame_of_rest(id.conversation, message)));
+            let Some(last) =
+                messages.last().map(|message| message.seq).filter(|last| *last > after)
+            else {
+                break;
+            };
+            after = last;
+            let is_needed = |it: &frames::Message| {
+                it.seq == id.seq.0
+                    || it.seq < id.seq.0 && EncryptionStatus::of(it) == EncryptionStatus::Handshake
+            };
+            found.extend(messages.into_iter().filter(is_needed));
+        }
+        Ok(found)
+    }
+
+    async fn fetch_and_decrypt(
+        &mut self,
+        snapshot: &ConversationSnapshot,
+        id: CanonicalId,
+    ) -> Result<Option<frames::Message>> {
+        let seq = id.seq.0;
+        let after = snapshot.delivered.0.clamp(seq.saturating_sub(EARLIER_MESSAGES_MAX), seq - 1);
+        // The message alone shows whether the earlier ones are needed.
+        let Some(mut message) = self.fetch(id, seq - 1).await?.pop() else { return Ok(None) };
+        let mut handshakes = Vec::new();
+        if EncryptionStatus::of(&message) != EncryptionStatus::Plaintext {
+            handshakes = self.fetch(CanonicalId { seq: Seq(seq - 1), ..id }, after).await?;
+            handshakes.retain(|it| EncryptionStatus::of(it) == EncryptionStatus::Handshake);
+        }
+        let current_keys = || {
+            let mut keys = keyring(snapshot)?;
+            handshakes.iter().for_each(|handshake| drop(keys.receive(Duration::ZERO, handshake)));
+            Result::Ok(keys)
+        };
+        // The REST API does not name the sender's device, which the keys check. An attempt uses the
+        // message's key up, so each of the sender's devices is tried with a fresh copy.
+        let mut keys = Some(current_keys()?);
+        let members = keys.iter().flat_map(|keys| keys.verifications(id.conversation));
+        let devices =
+            members.filter(|it| it.user.as_str() == message.sender).flat_map(|it| it.devices);
+        let mut devices = Vec::from_iter(devices.map(|device| device.0));
+        devices.resize(devices.len().max(1), 0);
+        let ciphertext = message.clone();
+        for device in devices {
+            let mut keys = keys.take().map_or_else(current_keys, Ok)?;
+            message = frames::Message { device, ..ciphertext.clone() };
+            match keys.receive(Duration::ZERO, &message) {
+                Received::NewBody(body) => message.body = Some(*body),
+                // Only a node can have written it.
+                Received::RewrittenPlaintext => return Ok(None),
+                Received::Plaintext | Received::AlreadyDecrypted => {}
+            }
+            if EncryptionStatus::of(&message)
+                != EncryptionStatus::Unreadable(UnreadableReason::AuthenticationFailed)
+            {
+                break;
+            }
+        }
+        relations::fold(std::slice::from_mut(&mut message), Vec::new(), None);
+        Ok(Some(message))
+    }
+}
+
+fn keyring(snapshot: &ConversationSnapshot) -> Result<Keyring> {
+    snapshot.keyring().map_err(|error| SynodError::Storage { detail: error.to_string() })
+}

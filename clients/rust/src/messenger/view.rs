@@ -1,0 +1,209 @@
+//! The task behind everything that an application can observe.
+//!
+//! A view never applies events to its own state. When something that it shows may have changed, it
+//! reads the store again and publishes the result. If the store lacks something, the view names a
+//! fetch; the task runs that beside further reads, and repeats it after a failure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, OptionFuture};
+use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::observe::{Latest, Snapshot};
+use super::shared::{Backoff, Scope, Shared};
+use super::{ConnectionState, Result, SynodError};
+
+/// The changes within this time share one read. It is shorter than a frame of a screen.
+const COALESCE_DELAY: Duration = Duration::from_millis(10);
+
+/// Something that is read from the store and from the client's memory.
+pub(super) trait View: Send + Sized + 'static {
+    type Item: PartialEq + Send + Sync;
+    type Status: PartialEq + Send + Sync;
+
+    /// Notes a change, and returns whether the view must be read again.
+    fn note(&mut self, scope: Scope) -> bool;
+
+    fn read(&mut self, shared: &Arc<Shared>) -> impl Future<Output = Result<Reading<Self>>> + Send;
+}
+
+/// A change to a view, made by its handle or by the result of a fetch.
+pub(super) type Edit<V> = Box<dyn FnOnce(&mut V) + Send>;
+/// A request to the cluster. It does nothing until it is polled.
+pub(super) type Fetch<V> = BoxFuture<'static, Result<Edit<V>>>;
+
+pub(super) struct Reading<V: View> {
+    pub(super) items: Vec<V::Item>,
+    pub(super) status: V::Status,
+    /// Fetches the next thing that is missing.
+    pub(super) fetch: Option<Fetch<V>>,
+    /// When the reading becomes outdated by the passing of time alone.
+    pub(super) expires_at: Option<Instant>,
+}
+
+impl<V: View> Reading<V> {
+    pub(super) fn of_status(status: V::Status) -> Self {
+        Reading { items: Vec::new(), status, fetch: None, expires_at: None }
+    }
+}
+
+type Request<V> = (Edit<V>, oneshot::Sender<Result<()>>);
+
+/// A handle to a view's task, which ends with its last handle and subscription.
+pub(super) struct ViewHandle<V: View> {
+    pub(super) latest: watch::Receiver<Latest<V::Item, V::Status>>,
+    requests: mpsc::UnboundedSender<Request<V>>,
+}
+
+impl<V: View> std::fmt::Debug for ViewHandle<V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ViewHandle")
+    }
+}
+
+impl<V: View> ViewHandle<V> {
+    pub(super) fn spawn(shared: &Arc<Shared>, view: V) -> Self {
+        let (publisher, latest) = watch::channel(None);
+        let (requests, incoming) = mpsc::unbounded_channel();
+        let task = ViewTask {
+            shared: shared.clone(),
+            view,
+            publisher,
+            changes: shared.changes(),
+            fetch: None,
+            failure: None,
+            backoff: Backoff::default(),
+            wake_at: None,
+            waiters: Vec::new(),
+        };
+        shared.runtime.spawn(task.run(incoming));
+        ViewHandle { latest, requests }
+    }
+
+    /// Changes the view, and waits until it has published all that it now has to show. If some of
+    /// that cannot be fetched, it publishes what it has and returns the error.
+    pub(super) async fn edit(&self, edit: impl FnOnce(&mut V) + Send + 'static) -> Result<()> {
+        let (reply, result) = oneshot::channel();
+        self.requests.send((Box::new(edit), reply)).map_err(|_| SynodError::Stopped)?;
+        result.await.unwrap_or(Err(SynodError::Stopped))
+    }
+}
+
+struct ViewTask<V: View> {
+    shared: Arc<Shared>,
+    view: V,
+    publisher: watch::Sender<Latest<V::Item, V::Status>>,
+    changes: broadcast::Receiver<Scope>,
+    fetch: Option<Fetch<V>>,
+    /// Why the last fetch failed, and when to try again.
+    failure: Option<(SynodError, Instant)>,
+    backoff: Backoff,
+    wake_at: Option<Instant>,
+    waiters: Vec<oneshot::Sender<Result<()>>>,
+}
+
+impl<V: View> ViewTask<V> {
+    async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Request<V>>) {
+        self.refresh().await;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.publisher.closed() => return,
+                // The last reading says that the client has stopped.
+                () = self.shared.stopped.cancelled() => return self.refresh().await,
+                Some((edit, waiter)) = requests.recv() => {
+                    edit(&mut self.view);
+                    self.waiters.push(waiter);
+                    self.failure = None;
+                }
+                Some(fetched) = OptionFuture::from(self.fetch.as_mut()) => self.on_fetched(fetched),
+                Some(()) = OptionFuture::from(self.wake_at.map(sleep_until)) => {}
+                scope = self.changes.recv() => {
+                    if !self.note(scope.unwrap_or(Scope::Connection)) {
+                        continue;
+                    }
+                    sleep(COALESCE_DELAY).await;
+                }
+            }
+            self.refresh().await;
+        }
+    }
+
+    fn note(&mut self, scope: Scope) -> bool {
+        if scope == Scope::Connection {
+            self.failure = None;
+        }
+        self.view.note(scope) || scope == Scope::Connection
+    }
+
+    fn on_fetched(&mut self, fetched: Result<Edit<V>>) {
+        self.fetch = None;
+        match fetched {
+            Ok(edit) => {
+                edit(&mut self.view);
+                self.backoff = Backoff::default();
+            }
+            Err(error) => self.failure = Some((error, Instant::now() + self.backoff.next_delay())),
+        }
+    }
+
+    /// Reads the view, publishes it, and starts the fetch that it asks for.
+    async fn refresh(&mut self) {
+        loop {
+            match self.changes.try_recv() {
+                Ok(scope) => self.note(scope),
+                // What was missed may have been anything.
+                Err(TryRecvError::Lagged(_)) => self.note(Scope::Connection),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            };
+        }
+        let reading = match Box::pin(self.view.read(&self.shared)).await {
+            Ok(reading) => reading,
+            Err(error) => {
+                // A client that is not running announces when it runs again.
+                let is_busy = matches!(error, SynodError::Unavailable { .. });
+                self.wake_at = is_busy.then(|| Instant::now() + self.backoff.next_delay());
+                return self.answer_waiters(&Err(error));
+            }
+        };
+        let is_missing = reading.fetch.is_some();
+        let outcome = self.start_fetch(reading.fetch);
+        let retry_at = self.failure.as_ref().map(|(_, at)| *at);
+        self.wake_at = reading.expires_at.into_iter().chain(retry_at).min();
+        let snapshot = Snapshot {
+            items: reading.items,
+            status: reading.status,
+            is_loading: is_missing && outcome.is_none(),
+            error: self.failure.as_ref().map(|(error, _)| error.to_string()),
+        };
+        if self.publisher.borrow().as_deref() != Some(&snapshot) {
+            self.publisher.send_replace(Some(Arc::new(snapshot)));
+        }
+        outcome.inspect(|outcome| self.answer_waiters(outcome));
+    }
+
+    /// Starts `fetch` if it can run now. Returns how loading has ended, or `None` while it goes on.
+    fn start_fetch(&mut self, fetch: Option<Fetch<V>>) -> Option<Result<()>> {
+        self.failure.take_if(|(_, retry_at)| fetch.is_none() || *retry_at <= Instant::now());
+        let Some(fetch) = fetch else { return Some(Ok(())) };
+        match (self.shared.connection(), &self.failure) {
+            (_, Some((error, _))) => Some(Err(error.clone())),
+            (ConnectionState::Offline { reason }, _) => Some(Err(SynodError::unavailable(reason))),
+            (ConnectionState::Online { .. }, _) => {
+                self.fetch.get_or_insert(fetch);
+                None
+            }
+            _ => None,
+        }
+    }
+
+    fn answer_waiters(&mut self, outcome: &Result<()>) {
+        for waiter in self.waiters.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = waiter.send(outcome.clone());
+        }
+    }
+}
