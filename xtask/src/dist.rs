@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::subprocess::{self, check, program};
-use crate::{paths, pgo, web};
+use crate::{bindings, paths, pgo, web};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The crates that are installed under `target/tools`.
@@ -66,6 +66,8 @@ fn build_all() -> Result {
     pack_debian(&tools, &dist)?;
     pack_sdk(&dist)?;
     pack_elements(&dist)?;
+    bindings::generate(true)?;
+    bindings::build_wheel(&dist)?;
     write_checksums(&dist)
 }
 

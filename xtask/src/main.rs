@@ -4,6 +4,7 @@
 //! check is a function from the workspace's files to findings, with a test that plants a violation.
 //! The checks cover structure and documentation; behaviour is left to the tests.
 
+mod bindings;
 mod deploy;
 mod dist;
 mod edges;
@@ -63,9 +64,12 @@ enum Task {
     /// Check only the deployment files: dashboards, alerts, runbooks, systemd units and Helm
     /// charts.
     Deploy,
-    /// Build the tarball, the Debian package, the SDK's npm tarball and their checksums.
+    /// Build or test the packages for Kotlin, Swift and Python.
+    #[command(subcommand)]
+    Bindings(bindings::Action),
+    /// Build the tarball, the Debian package, the npm tarballs, the Python wheel and their checksums.
     ///
-    /// They are written to `target/dist`, with the binary of `pgo`. Needs Node.js and `dpkg-dev`;
+    /// They are written to `target/dist`, with the binary of `pgo`. Needs Node.js, pip and `dpkg-dev`;
     /// other tools are installed under `target`.
     Dist,
     /// Build the binary that is shipped, `target/pgo/synod`, with profile-guided optimisation.
@@ -203,6 +207,7 @@ fn main() -> ExitCode {
         Task::Deploy => {
             report("deploy", &deploy::check(&SourceTree::read())) & deploy::run_external_checks()
         }
+        Task::Bindings(action) => bindings::run(action),
         Task::Dist => dist::run(),
         Task::Pgo => pgo::run(),
         Task::Edges => report("edges", &edges::check(&SourceTree::read())),

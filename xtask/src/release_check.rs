@@ -17,7 +17,7 @@ use crate::{paths, subprocess, upgrade};
 /// The name of each step, and its arguments to `cargo`. These may follow one `VARIABLE=value`.
 ///
 /// A step that starts with `synod` runs the shipped binary instead. One that starts with `./` is a script.
-const STEPS: [(&str, &str); 26] = [
+const STEPS: [(&str, &str); 27] = [
     ("dist", "xtask dist"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -43,6 +43,7 @@ const STEPS: [(&str, &str); 26] = [
     // Without `--seed`, each run tries new inputs.
     ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
     ("third-party-clients", "xtask external-clients --built target/pgo"),
+    ("bindings", "xtask bindings test kotlin python swift --built target/pgo"),
     ("s3", "xtask s3"),
     ("wasm", "xtask wasm --compare"),
     // Unlike in CI, with rustdoc.

@@ -1,0 +1,27 @@
+//! [`synod_client::Messenger`] for Kotlin, Swift and Python, through UniFFI.
+//!
+//! This crate has no rules of its own. `build/main.rs` generates most of it from the client's source,
+//! and the modules supply what UniFFI cannot express: a runtime, generic subscriptions, and closures.
+//! `cargo xtask bindings build` builds the library and generates each language's side.
+
+mod callbacks;
+mod runtime;
+mod subscriptions;
+
+uniffi::setup_scaffolding!("synod");
+
+/// The records, and the wrappers of the objects.
+#[allow(clippy::let_and_return, clippy::let_unit_value, reason = "generated code is uniform")]
+mod api {
+    use std::result::Result;
+    use std::sync::Arc;
+
+    use synod_client::messenger as client;
+    // A wrapper takes precedence over the type of the same name, and so does the standard `Result`.
+    use synod_client::messenger::*;
+
+    use crate::runtime::{self, Cancellation};
+    use crate::subscriptions::*;
+
+    include!(concat!(env!("OUT_DIR"), "/api.rs"));
+}
