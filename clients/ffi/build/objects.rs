@@ -83,6 +83,7 @@ fn forward(method: &ImplItemFn) -> TokenStream {
             Type::Reference(syn::TypeReference { elem, .. }) => (quote!(#elem), quote!(&#ident)),
             other => (quote!(#other), quote!(#ident)),
         };
+        // Python needs such a parameter to be the last.
         if ["after", "within", "ttl_seconds"].iter().any(|optional| ident == optional) {
             defaults.push(quote!(#ident = None));
         }

@@ -354,7 +354,9 @@ class Replay {
         const { messages, pending, partials } = this.#timeline.getSnapshot()
         return [
           ...messages.map(describeMessage),
-          ...pending.map(({ status, text }) => `${status === 'failed' ? status : 'queued'}:${text}`),
+          ...pending.map(
+            ({ status, text }) => `${status === 'failed' ? status : 'queued'}:${text}`,
+          ),
           ...partials.map(({ text }) => `partial:${text}`),
         ]
       }

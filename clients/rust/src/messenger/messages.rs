@@ -342,8 +342,8 @@ impl Messages {
     pub async fn search(
         &self,
         query: &str,
-        within: Option<Peer>,
         limit: u32,
+        within: Option<Peer>,
     ) -> Result<SearchResults> {
         let shared = &self.0.shared;
         if query.trim().is_empty() || !(1..=100).contains(&limit) {

@@ -79,7 +79,7 @@ async fn converse(world: &World, alice: &Messenger, bob: &Messenger, team: &Peer
     with_timeout(answer.finish()).await.expect("stored");
     his.shows(&["(deleted)", "photo", "after", "reply", "Thinking"]).await;
     wait_until("the answer is found", async || {
-        let found = bob.messages().search("thinking", Some(team.clone()), 10).await;
+        let found = bob.messages().search("thinking", 10, Some(team.clone())).await;
         found.expect("a search").hits.len() == 1
     })
     .await;
