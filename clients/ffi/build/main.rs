@@ -4,7 +4,8 @@
 //! hand, that would be a second copy of the whole API and its documentation, which would drift from
 //! the first. So this script reads the client's source, and writes `api.rs`:
 //!
-//! - A public enum, and a struct whose fields are all public, is declared as a remote type.
+//! - A public enum, and a struct whose fields are all public, is declared with its fields. UniFFI
+//!   calls that a *remote type*, since another crate defines it.
 //! - Each of the [`OBJECTS`] gets a wrapper, with a method that forwards each of its public methods.
 //!
 //! For example, `Groups::rename(&self, group_id: &str, name: &str)` becomes a method that takes two

@@ -12,6 +12,9 @@ use crate::{docs, is_object, is_public, text_of};
 /// The methods that take a callback, which `src/callbacks.rs` wraps.
 const WRITTEN_BY_HAND: [&str; 2] = ["consume", "download"];
 
+/// The optional parameters that a caller may leave out. Python needs each to be its method's last.
+const DEFAULTS_TO_NONE: [&str; 3] = ["after", "within", "ttl_seconds"];
+
 /// The methods that may wait for long. They get a further argument, a `Cancellation`.
 const CANCELLABLE: [&str; 8] = [
     "enable",
@@ -83,8 +86,7 @@ fn forward(method: &ImplItemFn) -> TokenStream {
             Type::Reference(syn::TypeReference { elem, .. }) => (quote!(#elem), quote!(&#ident)),
             other => (quote!(#other), quote!(#ident)),
         };
-        // Python needs such a parameter to be the last.
-        if ["after", "within", "ttl_seconds"].iter().any(|optional| ident == optional) {
+        if DEFAULTS_TO_NONE.iter().any(|optional| ident == optional) {
             defaults.push(quote!(#ident = None));
         }
         parameters.push(quote!(#ident: #owned));

@@ -17,6 +17,7 @@ pub(crate) fn record(item: &ItemStruct) -> TokenStream {
     });
     let fields = item.fields.iter().map(|field| {
         let default = match text_of(&field.ty).as_str() {
+            // `MessengerOptions` has no `Default`, because it needs a URL, but the rest is optional.
             _ if !derives_default && item.ident != "MessengerOptions" => None,
             "bool" => Some(quote!(false)),
             "String" if derives_default => Some(quote!("")),

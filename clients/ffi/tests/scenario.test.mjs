@@ -30,7 +30,9 @@ const FILE = randomBytes(2_500_000)
 /** Allows for the start of a JVM on a busy machine. */
 const PROGRAM_TIMEOUT_MS = 60_000
 
-let cluster, browser, web
+let cluster
+let browser
+let web
 const children = []
 
 function start(user, [program, ...args], phase) {

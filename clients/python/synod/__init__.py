@@ -108,7 +108,7 @@ async def consume(messenger: Messenger, handler: Callable[[Message], Awaitable[o
 
     If the handler raises, that is logged, and it gets the same message again after a pause. The
     exceptions are `SynodError.Refused` and `SynodError.InvalidInput`, which would only repeat.
-    Answer with `reply_to=message.seq`: a message that has such an answer is never handled again,
+    Answer with `reply_to=message.seq`: a message that has such an answer is not handled again,
     even after a crash.
     """
     _receive_callbacks_here()
@@ -212,6 +212,11 @@ def _receive_callbacks_here() -> None:
     _native.uniffi_set_default_event_loop(asyncio.get_running_loop())
 
 
+# A callback gets `CancelledError` when it awaits something that was cancelled. The library must hear
+# of that too, or it would wait for the callback for ever.
+_FAILURES = (Exception, asyncio.CancelledError)
+
+
 class _TokenProvider(_native.TokenProvider):
     def __init__(self, function: TokenFunction):
         self._function = function
@@ -224,7 +229,7 @@ class _TokenProvider(_native.TokenProvider):
             if isinstance(token, bytes):
                 return token.decode()
             return token if isinstance(token, str) else json.dumps(token)
-        except Exception as error:
+        except _FAILURES as error:
             raise CallbackError.Failed(repr(error)) from error
 
 
@@ -238,8 +243,9 @@ class _MessageHandler(_native.MessageHandler):
         except (SynodError.Refused, SynodError.InvalidInput) as error:
             _log.warning("skipping message %s from %s: %r", message.seq, message.sender, error)
             raise CallbackError.Refused(getattr(error, "code", "invalid_request"), error.detail)
-        except Exception as error:
-            _log.exception("message %s from %s will be handled again", message.seq, message.sender)
+        except _FAILURES as error:
+            if not asyncio.current_task().cancelling():
+                _log.exception("will handle message %s from %s again", message.seq, message.sender)
             raise CallbackError.Failed(repr(error)) from error
 
 

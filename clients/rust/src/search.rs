@@ -60,6 +60,17 @@ impl Client {
         scope: Option<Recipient>,
         limit: u32,
     ) -> Result<SearchResults, RequestError> {
+        self.search_store_and_cluster(query, scope, limit, async { true }).await
+    }
+
+    /// Like [`Client::search_messages`], but asks the cluster only if `is_reachable` yields true.
+    pub(crate) async fn search_store_and_cluster(
+        &self,
+        query: &str,
+        scope: Option<Recipient>,
+        limit: u32,
+        is_reachable: impl Future<Output = bool>,
+    ) -> Result<SearchResults, RequestError> {
         let only = scope.as_ref().map(|to| to.conversation(&self.user));
         let mut conversations = Vec::new();
         match only {
@@ -98,6 +109,9 @@ impl Client {
             && self.is_known_encrypted(conversation).await
         {
             return Ok(SearchResults { hits, complete: true });
+        }
+        if !is_reachable.await {
+            return Ok(SearchResults { hits, complete: false });
         }
         let Ok(page) = self.search(query, scope, limit).await else {
             return Ok(SearchResults { hits, complete: false });

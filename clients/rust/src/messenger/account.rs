@@ -90,12 +90,12 @@ impl Account {
     /// Sets the name that others see.
     pub async fn set_display_name(&self, name: &str) -> Result<()> {
         let body = json!({ "displayName": name });
-        self.0.shared.perform(json_request(Method::PUT, "/v1/users/me/profile", &body)).await
+        self.0.shared.send_request(json_request(Method::PUT, "/v1/users/me/profile", &body)).await
     }
 
     /// Sets the avatar to a PNG, JPEG or WebP image of up to 64 KiB, or removes it.
     pub async fn set_avatar(&self, image: Option<Vec<u8>>) -> Result<()> {
-        self.0.shared.perform(avatar_request("/v1/users/me/avatar".to_owned(), image)?).await
+        self.0.shared.send_request(avatar_request("/v1/users/me/avatar".to_owned(), image)?).await
     }
 
     /// Changes the password, and signs the user's other devices out.
@@ -109,12 +109,12 @@ impl Account {
             idempotent: false,
             ..json_request(Method::PUT, "/v1/users/me/password", &body)
         };
-        self.0.shared.perform(request).await
+        self.0.shared.send_request(request).await
     }
 
     /// Returns the user's privacy settings.
     pub async fn privacy(&self) -> Result<PrivacySettings> {
-        let settings: UserSettings = self.0.shared.get(SETTINGS_PATH).await?;
+        let settings: UserSettings = self.0.shared.fetch_json(SETTINGS_PATH).await?;
         Ok(PrivacySettings {
             hides_read: settings.hide_read,
             hides_presence: settings.hide_presence,
@@ -125,7 +125,7 @@ impl Account {
     pub async fn set_privacy(&self, settings: PrivacySettings) -> Result<()> {
         let body =
             json!({ "hideRead": settings.hides_read, "hidePresence": settings.hides_presence });
-        self.0.shared.perform(json_request(Method::PUT, SETTINGS_PATH, &body)).await
+        self.0.shared.send_request(json_request(Method::PUT, SETTINGS_PATH, &body)).await
     }
 
     /// Returns what the operator allows. Offline, it returns the last answer.
@@ -150,7 +150,7 @@ impl Account {
 
     /// Returns the devices on which the user is signed in: at most ten.
     pub async fn devices(&self) -> Result<Vec<Device>> {
-        let list: SessionList = self.0.shared.get("/v1/sessions").await?;
+        let list: SessionList = self.0.shared.fetch_json("/v1/sessions").await?;
         let millis = |time: &str| parse_rfc3339(time).unwrap_or_default().0;
         let device = |session: api_types::accounts::Session| Device {
             created_at_ms: millis(&session.created_at),
@@ -166,7 +166,7 @@ impl Account {
     pub async fn sign_out_device(&self, device_id: &str) -> Result<()> {
         let id: DeviceId =
             device_id.parse().map_err(|error| SynodError::invalid("device_id", error))?;
-        self.0.shared.perform(delete_request(format!("/v1/sessions/{id}"))).await
+        self.0.shared.send_request(delete_request(format!("/v1/sessions/{id}"))).await
     }
 
     /// Ends this device's session, stops the client, and deletes its messages, its keys and whatever
@@ -192,7 +192,7 @@ impl Account {
         let end = |shared: std::sync::Arc<super::Shared>| async move {
             shared.activity.lock().is_signing_out = true;
             let is_sign_out = request.body.is_none();
-            match shared.perform(request).await {
+            match shared.send_request(request).await {
                 Ok(()) => {}
                 // The session is over already, possibly through an earlier attempt.
                 Err(error)

@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::conversations::address_of;
+use super::encryption::is_encrypted;
 use super::history::{self, PAGE_MAX, StoredMessages};
 use super::peer::Address;
 use super::shared::{Backoff, Shared};
@@ -47,8 +48,11 @@ impl Messenger {
     /// with a [`SynodError::Refused`] or [`SynodError::InvalidInput`], which would only repeat.
     ///
     /// A crash between the handler and the mark would cause a second answer. To prevent that, answer
-    /// with `reply_to`: a message that has such an answer is not handled again. Deleted messages,
-    /// notices, and encrypted messages that this device cannot read or trust are skipped.
+    /// with `reply_to`: a message is not handled again if such an answer is queued, or is among the
+    /// conversation's newest 100 messages.
+    ///
+    /// Deleted messages and notices are skipped. In an encrypted conversation, so is every message that
+    /// is not [`MessageEncryption::Decrypted`], because a node could have written it.
     ///
     /// ```no_run
     /// # use synod_client::messenger::*;
@@ -148,7 +152,9 @@ impl Consumer<'_, '_> {
             self.shared.wait_until_online().await;
             match self
                 .shared
-                .call(|client| async move { client.conversations(filter, after, PAGE_MAX).await })
+                .with_client(
+                    |client| async move { client.conversations(filter, after, PAGE_MAX).await },
+                )
                 .await
             {
                 Ok(page) => {
@@ -190,10 +196,10 @@ impl Consumer<'_, '_> {
 
     /// Handles the next page of a conversation. Returns whether there may be another.
     async fn handle_page(&self, address: &Address) -> Result<bool> {
-        // Not `call`: a handler that has begun should finish, even if the client is suspended.
-        let Some((stored, offset)) = self
+        // A suspension abandons only this read. A handler that has begun goes on.
+        let Some((stored, seqs)) = self
             .shared
-            .call(|client| async move { self.next_page(&client, address).await })
+            .with_client(|client| async move { self.next_page(&client, address).await })
             .await?
         else {
             return Ok(false);
@@ -203,23 +209,27 @@ impl Consumer<'_, '_> {
         let mut answered =
             BTreeSet::from_iter(own.filter_map(|message| Some(message.body.as_ref()?.reply_to)));
         answered.extend(stored.pending.iter().filter_map(|message| message.reply_to));
-        let page = stored
-            .frames
-            .iter()
-            .filter(|message| (offset.start..offset.end).contains(&message.seq));
-        for frame in page {
-            match stored.present(self.shared, address, frame, &[]) {
+        for seq in stored.frames.iter().map(|message| message.seq).filter(|it| seqs.contains(it)) {
+            match self.read_again(address, seq).await? {
                 // Its delivery will decrypt it, and cause another visit.
                 Some(Message { encryption: MessageEncryption::Waiting, .. }) => return Ok(false),
-                Some(message) if is_for_handler(&message) && !answered.contains(&message.seq) => {
-                    self.handle(message).await?;
-                }
+                Some(message) if !answered.contains(&seq) => self.handle(address, message).await?,
                 _ => {}
             }
-            self.advance(address.id, frame.seq).await?;
+            self.advance(address.id, seq).await;
         }
-        self.advance(address.id, offset.end - 1).await?;
+        self.advance(address.id, seqs.end - 1).await;
         Ok(true)
+    }
+
+    /// Returns a stored message as it is now. Its sender may have edited or deleted it while the
+    /// handler was busy with an earlier one.
+    async fn read_again(&self, address: &Address, seq: u64) -> Result<Option<Message>> {
+        let read = |client| async move {
+            StoredMessages::read_each(self.shared, &client, address.id, vec![seq]).await
+        };
+        let stored = self.shared.with_client(read).await?;
+        Ok(stored.frames.first().and_then(|it| stored.present(self.shared, address, it, &[])))
     }
 
     /// Returns the range of seqs to handle next, if there is one, with its stored messages and the
@@ -257,7 +267,24 @@ impl Consumer<'_, '_> {
         Ok(Some((stored, offset + 1..end)))
     }
 
-    async fn handle(&self, message: Message) -> Result<()> {
+    /// Calls the handler, if the message is one for it.
+    async fn handle(&self, address: &Address, message: Message) -> Result<()> {
+        if !message.is_countable() || message.is_system {
+            return Ok(());
+        }
+        let is_trusted = match message.encryption {
+            MessageEncryption::Decrypted => true,
+            // It may claim to be older than the encryption, but nothing proves that.
+            MessageEncryption::Plaintext => {
+                let check =
+                    |client| async move { is_encrypted(self.shared, &client, address).await };
+                !self.shared.with_client(check).await?
+            }
+            _ => false,
+        };
+        if !is_trusted {
+            return Ok(());
+        }
         let Err(error) = (self.handler)(message).await else { return Ok(()) };
         match error.downcast_ref::<SynodError>() {
             Some(refusal @ (SynodError::Refused { .. } | SynodError::InvalidInput { .. }))
@@ -270,14 +297,17 @@ impl Consumer<'_, '_> {
         }
     }
 
-    async fn advance(&self, conversation: ConversationId, seq: u64) -> Result<()> {
+    /// Marks the messages up to `seq` as read. If the client is suspended, it waits until it runs again.
+    async fn advance(&self, conversation: ConversationId, seq: u64) {
         self.remember(conversation, seq);
-        let reached = Confirmation { seq: Seq(seq), read: true };
-        Ok(self
-            .shared
-            .client()?
-            .command(Command::Confirm { conversation, reached, reply: None })
-            .await?)
+        let mark = |client: Client| async move {
+            let reached = Confirmation { seq: Seq(seq), read: true };
+            client.command(Command::Confirm { conversation, reached, reply: None }).await
+        };
+        let mut backoff = Backoff::default();
+        while self.shared.with_client(mark).await.is_err() {
+            backoff.wait(self.shared).await;
+        }
     }
 
     fn remember(&self, conversation: ConversationId, seq: u64) {
@@ -287,10 +317,4 @@ impl Consumer<'_, '_> {
         }
         offsets.insert(conversation, seq);
     }
-}
-
-fn is_for_handler(message: &Message) -> bool {
-    let is_trusted =
-        matches!(message.encryption, MessageEncryption::Plaintext | MessageEncryption::Decrypted);
-    is_trusted && message.is_countable() && !message.is_system
 }

@@ -114,7 +114,9 @@ impl Conversations {
         };
         if shared.is_online() || known().is_none() {
             match shared
-                .call(|client| async move { list::fetch_entry(shared, &client, id).await })
+                .with_online_client(
+                    |client| async move { list::fetch_entry(shared, &client, id).await },
+                )
                 .await
             {
                 Err(error) if known().is_none() => return Err(error),
@@ -136,7 +138,7 @@ impl Conversations {
         let path = page_path(&ConversationFilter::default(), after.as_deref(), PAGE_MAX / 2);
         let path = format!("{path}&q={}", encode_segment(query));
         shared
-            .call(|client| async move {
+            .with_online_client(|client| async move {
                 let page = list::fetch_found(shared, &client, &path).await?;
                 let addresses = Vec::from_iter(
                     page.conversations.iter().filter_map(|it| address_of(shared, it)),
@@ -181,7 +183,7 @@ impl Conversations {
         let shared = &self.0.shared;
         let filter = ConversationFilter { unread: Some(true), ..ConversationFilter::default() };
         shared
-            .call(|client| async move {
+            .with_client(|client| async move {
                 let client = &client;
                 let mark = |entry: api::Conversation| async move {
                     let Some(Address { id, .. }) = address_of(shared, &entry) else {
@@ -192,7 +194,10 @@ impl Conversations {
                     }
                     if entry.marked_unread {
                         shared
-                            .perform(flag_request(format!("/v1/conversations/{id}/unread"), false))
+                            .send_request(flag_request(
+                                format!("/v1/conversations/{id}/unread"),
+                                false,
+                            ))
                             .await?;
                     }
                     shared.refetch_entry_if_known(id);
@@ -259,7 +264,7 @@ impl Conversations {
         let path = format!("/v1/conversations/{id}/retention");
         self.0
             .shared
-            .perform(json_request(Method::PUT, path, &json!({ "seconds": seconds })))
+            .send_request(json_request(Method::PUT, path, &json!({ "seconds": seconds })))
             .await?;
         self.0.shared.refetch_entry_if_known(id);
         Ok(())
@@ -330,7 +335,7 @@ struct ListView {
     wanted: usize,
     /// The rows of the last reading that have not changed since.
     rows: BTreeMap<ConversationId, Option<Row>>,
-    _registered: [Arc<()>; 2],
+    _registered: [list::ViewCount; 2],
 }
 
 impl ListView {
@@ -419,7 +424,7 @@ impl View for ListView {
             Box::pin(async move {
                 let shared = &shared;
                 shared
-                    .call(|client| async move {
+                    .with_client(|client| async move {
                         list::fetch_page(shared, &client, &filter, limit).await
                     })
                     .await?;
@@ -434,7 +439,7 @@ impl View for ListView {
 }
 
 struct TotalView {
-    _registered: [Arc<()>; 2],
+    _registered: [list::ViewCount; 2],
 }
 
 impl View for TotalView {

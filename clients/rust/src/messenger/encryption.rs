@@ -140,7 +140,7 @@ impl Encryption {
             }
             result
         };
-        let result = shared.call(enable).await;
+        let result = shared.with_client(enable).await;
         shared.notify(Scope::Conversation(id));
         result
     }
@@ -189,7 +189,7 @@ impl Encryption {
     /// The code `device_not_approved`, or `no_identity` if the contact has no approved device.
     pub async fn safety_number(&self, user_id: &str) -> Result<String> {
         let user = parse_user("user_id", user_id)?;
-        self.0.shared.call(|client| async move { client.safety_number(&user).await }).await
+        self.0.shared.with_client(|client| async move { client.safety_number(&user).await }).await
     }
 
     /// Remembers that the user has compared `safety_number` with a contact. From then on, sending
@@ -199,7 +199,10 @@ impl Encryption {
     /// The code `safety_number_changed` if the number is not the current one.
     pub async fn verify(&self, user_id: &str, safety_number: &str) -> Result<()> {
         let user = parse_user("user_id", user_id)?;
-        self.0.shared.call(|client| async move { client.verify(&user, safety_number).await }).await
+        self.0
+            .shared
+            .with_client(|client| async move { client.verify(&user, safety_number).await })
+            .await
     }
 
     /// Removes a contact's verification, which resumes the conversations that it has paused.
@@ -216,7 +219,11 @@ impl Encryption {
     /// returns, the cluster has the device's keys, so others can encrypt for it.
     pub async fn approval(&self) -> Result<DeviceApproval> {
         Ok(
-            match self.0.shared.call(|client| async move { client.identity_status().await }).await?
+            match self
+                .0
+                .shared
+                .with_client(|client| async move { client.identity_status().await })
+                .await?
             {
                 IdentityStatus::Approved => DeviceApproval::Approved,
                 IdentityStatus::Unapproved(code) => {
@@ -231,7 +238,7 @@ impl Encryption {
 
     /// Waits until another device has approved this one.
     pub async fn wait_for_approval(&self) -> Result<()> {
-        self.0.shared.call(|client| async move { client.wait_for_approval().await }).await
+        self.0.shared.with_client(|client| async move { client.wait_for_approval().await }).await
     }
 
     /// Approves the user's other device that shows `code`.
@@ -241,7 +248,7 @@ impl Encryption {
     /// `device_not_approved`.
     pub async fn approve_device(&self, code: &str) -> Result<()> {
         let code: ApprovalCode = code.parse().map_err(IdentityError::from)?;
-        self.0.shared.call(|client| async move { client.approve_device(&code).await }).await
+        self.0.shared.with_client(|client| async move { client.approve_device(&code).await }).await
     }
 
     /// Gives the user a new identity, if no approved device and no recovery key is left. Their
@@ -250,7 +257,7 @@ impl Encryption {
     /// # Errors
     /// The code `reset_blocked`: sign out the devices that the user does not know.
     pub async fn reset_identity(&self) -> Result<()> {
-        self.0.shared.call(|client| async move { client.reset_identity().await }).await
+        self.0.shared.with_client(|client| async move { client.reset_identity().await }).await
     }
 }
 

@@ -252,7 +252,7 @@ async fn fetch_segment(shared: &Shared, asset: AssetId, index: u64) -> Result<(V
             }
         }
     };
-    shared.call(fetch).await
+    shared.with_client(fetch).await
 }
 
 pub(super) fn header<'a>(response: &'a Response, name: &str) -> Option<&'a str> {

@@ -143,7 +143,7 @@ impl Groups {
             idempotent: false,
             ..json_request(Method::POST, "/v1/groups", &json!(body))
         };
-        let created: api::GroupIds = parse(&self.0.shared.request(request).await?)?;
+        let created: api::GroupIds = parse(&self.0.shared.fetch_bytes(request).await?)?;
         self.refetch(&created.group_id).await?;
         Ok(Peer::group(created.group_id.0))
     }
@@ -151,7 +151,11 @@ impl Groups {
     /// Returns a group's name, members and settings.
     pub async fn get(&self, group_id: &str) -> Result<GroupDetails> {
         let id = parse_group(group_id)?;
-        let group = self.0.shared.call(|client| async move { client.group(&id).await }).await?;
+        let group = self
+            .0
+            .shared
+            .with_online_client(|client| async move { client.group(&id).await })
+            .await?;
         let is_channel = group.kind == api::GroupKind::Channel;
         Ok(GroupDetails {
             id: group.group_id.0,
@@ -192,21 +196,27 @@ impl Groups {
     pub async fn add_members(&self, group_id: &str, user_ids: Vec<String>) -> Result<()> {
         let (id, users): (_, Vec<UserId>) =
             (parse_group(group_id)?, parse_users("user_ids", &user_ids)?);
-        self.0.shared.call(|client| async move { client.add_members(&id, &users).await }).await?;
+        self.0
+            .shared
+            .with_online_client(|client| async move { client.add_members(&id, &users).await })
+            .await?;
         self.refetch(group_id).await
     }
 
     /// Removes a member. They lose all access to the group, also to its history.
     pub async fn remove_member(&self, group_id: &str, user_id: &str) -> Result<()> {
         let (id, user) = (parse_group(group_id)?, parse_user("user_id", user_id)?);
-        self.0.shared.call(|client| async move { client.remove_member(&id, &user).await }).await?;
+        self.0
+            .shared
+            .with_online_client(|client| async move { client.remove_member(&id, &user).await })
+            .await?;
         self.refetch(group_id).await
     }
 
     /// Returns the members that follow the user `after`. In a channel it needs an owner or admin.
     pub async fn members(&self, group_id: &str, after: Option<String>) -> Result<MemberPage> {
         let page: api::MemberPage =
-            self.0.shared.get(&page_path(group_id, "members", after)?).await?;
+            self.0.shared.fetch_json(&page_path(group_id, "members", after)?).await?;
         Ok(MemberPage {
             members: page.members.into_iter().map(Member::from).collect(),
             next: page.next,
@@ -232,7 +242,7 @@ impl Groups {
     /// Returns the banned users that follow the user `after`.
     pub async fn bans(&self, group_id: &str, after: Option<String>) -> Result<BanPage> {
         let page: api_types::moderation::BanPage =
-            self.0.shared.get(&page_path(group_id, "bans", after)?).await?;
+            self.0.shared.fetch_json(&page_path(group_id, "bans", after)?).await?;
         Ok(BanPage {
             user_ids: page.bans.into_iter().map(|ban| ban.user_id.0).collect(),
             next: page.next,
@@ -257,12 +267,16 @@ impl Groups {
         ttl_seconds: Option<u64>,
     ) -> Result<String> {
         let (id, ttl) = (parse_group(group_id)?, ttl_seconds.map(Duration::from_secs));
-        self.0.shared.call(|client| async move { client.create_invitation(&id, ttl).await }).await
+        self.0
+            .shared
+            .with_online_client(|client| async move { client.create_invitation(&id, ttl).await })
+            .await
     }
 
     /// Returns what an invitation leads to, without joining.
     pub async fn preview_invitation(&self, token: &str) -> Result<InvitationPreview> {
-        let preview: api::InvitationPreview = self.0.shared.get(&invitation_path(token)?).await?;
+        let preview: api::InvitationPreview =
+            self.0.shared.fetch_json(&invitation_path(token)?).await?;
         Ok(InvitationPreview { group_name: preview.name, invited_by: preview.by.0 })
     }
 
@@ -274,7 +288,7 @@ impl Groups {
         let joined = self
             .0
             .shared
-            .call(|client| async move { client.accept_invitation(token).await })
+            .with_online_client(|client| async move { client.accept_invitation(token).await })
             .await?;
         self.refetch(joined.group.as_str()).await?;
         Ok(Peer::group(joined.group.as_str()))
@@ -282,11 +296,11 @@ impl Groups {
 
     /// Makes an invitation invalid.
     pub async fn revoke_invitation(&self, token: &str) -> Result<()> {
-        self.0.shared.perform(delete_request(invitation_path(token)?)).await
+        self.0.shared.send_request(delete_request(invitation_path(token)?)).await
     }
 
     async fn change(&self, group_id: &str, request: RestRequest<'_>) -> Result<()> {
-        self.0.shared.perform(request).await?;
+        self.0.shared.send_request(request).await?;
         self.refetch(group_id).await
     }
 
@@ -294,8 +308,11 @@ impl Groups {
     async fn refetch(&self, group_id: &str) -> Result<()> {
         let (shared, id) = (&self.0.shared, ConversationId::group(&parse_group(group_id)?));
         // The change stands even if this fails, and the list's task tries again.
-        let _ =
-            shared.call(|client| async move { list::fetch_entry(shared, &client, id).await }).await;
+        let _ = shared
+            .with_online_client(
+                |client| async move { list::fetch_entry(shared, &client, id).await },
+            )
+            .await;
         shared.list_due.notify_one();
         Ok(())
     }

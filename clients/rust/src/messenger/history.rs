@@ -15,6 +15,8 @@ use crate::{Client, Consistency, HistoryQuery, MessagePage, RequestError};
 
 /// The most messages that a node returns at once.
 pub(super) const PAGE_MAX: u32 = 100;
+/// The code with which a node refuses to read after a seq that it has not yet given to a message.
+pub(super) const BEYOND_END: &str = "beyond_end";
 
 /// Fetches the last `limit` messages before the seq `before`. The client stores them.
 pub(super) async fn fetch_before(
@@ -175,7 +177,12 @@ pub(super) async fn load_each(
     let is_missing = |seq: &&u64| stored.frames.iter().all(|message| message.seq != **seq);
     let missing = Vec::from_iter(seqs.iter().filter(is_missing).copied());
     if !missing.is_empty() {
-        fetch_each(client, address, &missing).await?;
+        shared.check_reachable().await?;
+        match fetch_each(client, address, &missing).await {
+            // There is no such message yet.
+            Err(error) if error.code() == Some(BEYOND_END) => {}
+            fetched => fetched?,
+        }
         stored = StoredMessages::read_each(shared, client, address.id, seqs).await?;
     }
     Ok(stored.frames.iter().filter_map(|it| stored.present(shared, address, it, &[])).collect())

@@ -49,8 +49,11 @@ pub enum KeyBackupUse {
 impl KeyBackup {
     /// Returns the state of the backup.
     pub async fn status(&self) -> Result<KeyBackupInfo> {
-        let status =
-            self.0.shared.call(|client| async move { client.key_backup_status().await }).await?;
+        let status = self
+            .0
+            .shared
+            .with_client(|client| async move { client.key_backup_status().await })
+            .await?;
         Ok(KeyBackupInfo {
             state: match status.state {
                 KeyBackupState::Absent => KeyBackupUse::Absent,
@@ -73,7 +76,7 @@ impl KeyBackup {
         Ok(self
             .0
             .shared
-            .call(|client| async move { client.create_key_backup().await })
+            .with_online_client(|client| async move { client.create_key_backup().await })
             .await?
             .to_string())
     }
@@ -84,7 +87,7 @@ impl KeyBackup {
         Ok(self
             .0
             .shared
-            .call(|client| async move { client.replace_key_backup().await })
+            .with_online_client(|client| async move { client.replace_key_backup().await })
             .await?
             .to_string())
     }
@@ -99,19 +102,23 @@ impl KeyBackup {
         let report = self
             .0
             .shared
-            .call(|client| async move { client.restore_key_backup(&key).await })
+            .with_online_client(|client| async move { client.restore_key_backup(&key).await })
             .await?;
         Ok(report.restored as u64)
     }
 
     /// Deletes the backup.
     pub async fn delete(&self) -> Result<()> {
-        self.0.shared.call(|client| async move { client.delete_key_backup().await }).await
+        self.0
+            .shared
+            .with_online_client(|client| async move { client.delete_key_backup().await })
+            .await
     }
 
     /// Returns whether signing out now would delete the last copy of some decrypted messages.
     pub async fn would_lose_history(&self) -> Result<bool> {
-        let risk = self.0.shared.call(|client| async move { client.sign_out_risk().await }).await?;
+        let risk =
+            self.0.shared.with_client(|client| async move { client.sign_out_risk().await }).await?;
         Ok(risk.is_last_device && risk.not_backed_up > 0)
     }
 }

@@ -95,7 +95,18 @@ impl Messenger {
         token: TokenCallback,
     ) -> Result<Messenger> {
         let session = Arc::new(Session::new(options, Some(token.clone()))?);
-        Box::pin(open(&session, Some(user_id), session.sign_in_with_token(&token))).await
+        let sign_in = async {
+            let credentials = session.sign_in_with_token(&token).await?;
+            // A JWT has no refresh token. Its user's id is derived from a claim, and may differ.
+            let is_session = !credentials.refresh_token.is_empty();
+            if is_session && credentials.user.as_str() != user_id {
+                let detail =
+                    format!("returned a session of {}, not of {user_id}", credentials.user);
+                return Err(SynodError::invalid("token", detail));
+            }
+            Ok(credentials)
+        };
+        Box::pin(open(&session, Some(user_id), sign_in)).await
     }
 
     /// Signs in with a password. `device_name` is what the user's list of devices shows.
@@ -229,11 +240,16 @@ impl Messenger {
         let session = self.own_session()?.clone();
         self.shared
             .detach(|shared| async move {
+                let new_session = match shared.connection() {
+                    ConnectionState::Stopped => None,
+                    state if state.is_running() => None,
+                    _ => sign_in_if_needed(&session).await?,
+                };
                 let _transition = shared.transition.lock().await;
                 match shared.connection() {
                     ConnectionState::Stopped => Err(SynodError::Stopped),
                     state if state.is_running() => Ok(()),
-                    _ => restart(&shared, &session).await,
+                    _ => restart(&shared, &session, new_session).await,
                 }
             })
             .await
@@ -285,17 +301,29 @@ async fn open(
     Ok(messenger)
 }
 
-/// Starts another run. The caller holds `shared.transition`.
-async fn restart(shared: &Arc<Shared>, session: &Arc<Session>) -> Result<()> {
+/// Asks the token function for a session, if the last one has ended. The application's backend may be
+/// slow, so the caller must hold neither the store nor `shared.transition`, which `suspend` waits for.
+async fn sign_in_if_needed(session: &Session) -> Result<Option<Credentials>> {
+    match &session.token {
+        Some(token) if session.credentials().is_none() => {
+            Ok(Some(Box::pin(session.sign_in_with_token(token)).await?))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Starts another run, on the stored session or else on `new_session`. The caller holds
+/// `shared.transition`.
+async fn restart(
+    shared: &Arc<Shared>,
+    session: &Arc<Session>,
+    new_session: Option<Credentials>,
+) -> Result<()> {
     // Opening the store reads the session again, but a change of network was not saved.
     let udp_blocked_until_ms = session.read(|file| file.udp_blocked_until_ms);
     let store = session.open_store().await?;
     session.change(|file| file.udp_blocked_until_ms = udp_blocked_until_ms);
-    let credentials = match (session.credentials(), &session.token) {
-        (Some(stored), _) => stored,
-        (None, Some(token)) => Box::pin(session.sign_in_with_token(token)).await?,
-        (None, None) => return Err(no_session()),
-    };
+    let credentials = session.credentials().or(new_session).ok_or_else(no_session)?;
     if credentials.user != shared.user {
         return Err(SynodError::invalid("token", format!("must be one of {}", shared.user)));
     }
@@ -409,12 +437,17 @@ fn on_run_failed(
         }
         end_run(&shared, ConnectionState::Connecting).await;
         let mut backoff = Backoff::default();
-        loop {
+        // The application may suspend, stop or resume the client at any time.
+        let is_needed = || shared.connection().is_running() && shared.run.lock().is_none();
+        while is_needed() {
+            let signed_in = shared.stopped.run_until_cancelled(sign_in_if_needed(&session)).await;
             let transition = shared.transition.lock().await;
-            if !shared.connection().is_running() || shared.run.lock().is_some() {
-                return;
-            }
-            let Err(error) = restart(&shared, &session).await else { return };
+            let restarted = match signed_in.filter(|_| is_needed()) {
+                Some(Ok(new_session)) => restart(&shared, &session, new_session).await,
+                Some(Err(error)) => Err(error),
+                None => return,
+            };
+            let Err(error) = restarted else { return };
             let reason = error.to_string();
             if !matches!(error, SynodError::Unavailable { .. } | SynodError::OutcomeUnknown { .. })
             {

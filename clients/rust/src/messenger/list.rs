@@ -1,12 +1,13 @@
 //! This device's copy of the top of the user's conversation list.
 //!
 //! An account may have 100,000 conversations, so the copy has only the pages that a view has asked
-//! for. One token names the changes that it has not seen, whatever filter a page was loaded with.
-//! While a view is open, a task fetches those changes whenever something has happened.
+//! for. With the first page, the cluster returns a *sync token*. Given that token, it later returns the
+//! entries that have changed since, and the next token. While a view is open, a task asks for those
+//! changes whenever something has happened.
 //!
 //! A message arrives before the cluster's list shows it, or while no view is open, and an own message
 //! may be written offline. Such conversations are *recent*: they are moved to the top at once, until
-//! their entry has been fetched again.
+//! their entry has been fetched again. Then they are *settled*, and the entry decides their place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +15,11 @@ use std::time::Duration;
 
 use api_types::conversations::{self as api, ConversationPage};
 use chat::ConversationId;
+use futures::future::OptionFuture;
 use proto::ProblemCode;
 use proto::time::parse_rfc3339;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::message::written_at_ms;
 use super::peer::Address;
@@ -62,7 +65,7 @@ pub(super) struct Cursor {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ListProgress {
-    /// Names the changes that have not been applied. `None` before the first page.
+    /// The sync token. `None` before the first page.
     token: Option<String>,
     /// By the path of a filter's first page.
     cursors: BTreeMap<String, Cursor>,
@@ -90,13 +93,26 @@ pub(super) struct ListState {
     pub(super) progress: ListProgress,
     /// Whether the changes have been fetched during this run.
     pub(super) is_synced: bool,
-    /// The entries to fetch singly.
+    /// The entries that the next update fetches one by one.
     stale: BTreeSet<ConversationId>,
-    /// Every view that shows entries holds a clone of this, so that the task knows of them.
-    pub(super) views: Arc<()>,
-    /// The same for the views of a list, and for those of the unread total.
-    pub(super) list_views: Arc<()>,
-    pub(super) total_views: Arc<()>,
+    /// The entries that could not be fetched. They are tried again after a pause.
+    failed: BTreeSet<ConversationId>,
+    /// The open views that show entries.
+    pub(super) views: ViewCount,
+    /// Those among them that show a list.
+    pub(super) list_views: ViewCount,
+    /// Those among them that show the unread total.
+    pub(super) total_views: ViewCount,
+}
+
+/// Counts the open views of some kind. Each of them holds a clone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ViewCount(Arc<()>);
+
+impl ViewCount {
+    fn is_zero(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
 }
 
 fn entry_key(id: ConversationId) -> String {
@@ -116,6 +132,21 @@ impl ListState {
             let oldest = self.recent.values().min_by_key(|it| it.at_ms).map(|it| it.address.id);
             oldest.and_then(|id| self.recent.remove(&id));
         }
+    }
+
+    /// Returns the recent conversations whose entry does not show their last message yet. The cluster's
+    /// list learns of a message a moment after its delivery, but a request for one entry sees it.
+    fn entries_behind(&self, recent: &BTreeMap<ConversationId, Recent>) -> Vec<ConversationId> {
+        let is_behind = |(id, recent): &(&ConversationId, &Recent)| {
+            self.entries.get(id).is_none_or(|entry| entry.active_at_ms < recent.at_ms)
+        };
+        let behind = recent.iter().filter(is_behind).map(|(id, _)| *id);
+        behind.filter(|id| !self.failed.contains(id)).collect()
+    }
+
+    fn mark_failures_stale(&mut self) {
+        self.stale.append(&mut self.failed);
+        self.stale.extend(self.unavailable.keys());
     }
 
     pub(super) fn progress_record(&self) -> Record {
@@ -141,6 +172,7 @@ impl<'a> Batch<'a> {
         let Some(entry) = Entry::new(self.shared, fields) else { return };
         let (id, fields) = (entry.address.id, &entry.fields);
         list.unavailable.remove(&id);
+        list.failed.remove(&id);
         list.progress
             .read_ahead
             .retain(|other, read| *other != fields.conversation_id.0 || *read > fields.read);
@@ -155,11 +187,25 @@ impl<'a> Batch<'a> {
 
     fn remove(&mut self, list: &mut ListState, id: ConversationId) {
         list.unavailable.remove(&id);
+        list.failed.remove(&id);
         list.progress.read_ahead.remove(&id.to_string());
         if list.entries.remove(&id).is_some() {
             self.records.push(values::delete(entry_key(id)));
             self.changed.push(id);
         }
+    }
+
+    /// Notes that a conversation's entry now accounts for the message that made it recent.
+    fn settle(&mut self, list: &mut ListState, recent: &Recent) {
+        let id = recent.address.id;
+        // After another message it stays recent.
+        if list.recent.get(&id).is_some_and(|now| now.at_ms == recent.at_ms) {
+            list.recent.remove(&id);
+            self.changed.push(id);
+        }
+        let entry_at_ms = list.entries.get(&id).map_or(0, |entry| entry.active_at_ms);
+        let at_ms = if recent.is_received { recent.at_ms } else { entry_at_ms };
+        list.progress.settled_until_ms = list.progress.settled_until_ms.max(at_ms);
     }
 
     fn apply_page(&mut self, list: &mut ListState, page: ConversationPage) {
@@ -317,7 +363,9 @@ pub(super) async fn fetch_entry(
     id: ConversationId,
 ) -> Result<bool> {
     let _request = shared.list_request.lock().await;
-    fetch_entries(shared, client, vec![id]).await?;
+    let fetched = fetch_entries(shared, client, vec![id]).await;
+    // The list's task tries again.
+    fetched.inspect_err(|_| shared.list_due.notify_one())?;
     Ok(shared.list.lock().entries.contains_key(&id))
 }
 
@@ -345,7 +393,7 @@ async fn fetch_entries(shared: &Shared, client: &Client, ids: Vec<ConversationId
             Ok(Some(entry)) => batch.insert(list, entry),
             Ok(None) => batch.remove(list, id),
             Err(error) => {
-                list.stale.insert(id);
+                list.failed.insert(id);
                 result = Err(error.into());
             }
         }
@@ -374,80 +422,87 @@ async fn start_over(shared: &Shared, client: &Client) -> Result<()> {
 }
 
 /// Keeps the copy up to date while a view is open, until the run ends.
+///
+/// Suppose that one shard is down. Its entries are asked for less and less often, but a message in any
+/// other conversation still updates the list at once.
 pub(super) async fn keep_current(shared: Arc<Shared>, client: Client) {
     let mut backoff = Backoff::default();
+    let mut retry_at: Option<Instant> = None;
     loop {
-        shared.list_due.notified().await;
+        tokio::select! {
+            () = shared.list_due.notified() => {}
+            Some(()) = OptionFuture::from(retry_at.map(sleep_until)) => {}
+        }
         shared.wait_until_online().await;
-        if Arc::strong_count(&shared.list.lock().views) == 1 {
+        if retry_at.take_if(|at| *at <= Instant::now()).is_some() {
+            shared.list.lock().mark_failures_stale();
+        }
+        if shared.list.lock().views.is_zero() {
             continue;
         }
         match Box::pin(update(&shared, &client)).await {
-            Ok(is_complete) => {
-                backoff = Backoff::default();
-                tokio::time::sleep(UPDATE_INTERVAL).await;
-                if is_complete {
-                    continue;
-                }
+            Ok(Update::Complete) => backoff = Backoff::default(),
+            Ok(Update::Partial) => {
+                retry_at.get_or_insert_with(|| Instant::now() + backoff.next_delay());
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot update the conversation list");
                 backoff.wait(&shared).await;
+                shared.list_due.notify_one();
+                continue;
             }
         }
-        shared.list_due.notify_one();
+        sleep(UPDATE_INTERVAL).await;
+        if !shared.list.lock().stale.is_empty() {
+            shared.list_due.notify_one();
+        }
     }
 }
 
-/// Fetches what has changed. Returns false if there is more to fetch.
-async fn update(shared: &Shared, client: &Client) -> Result<bool> {
+/// How an update has ended that got the list's changes.
+enum Update {
+    Complete,
+    /// Some entries or the unread total could not be read.
+    Partial,
+}
+
+/// Fetches the list's changes, the unread total if it is shown, and some stale entries.
+async fn update(shared: &Shared, client: &Client) -> Result<Update> {
     let _request = shared.list_request.lock().await;
-    let (recent, mut stale, wants_total) = {
-        let list = shared.list.lock();
-        (list.recent.clone(), list.stale.clone(), Arc::strong_count(&list.total_views) > 1)
+    // What becomes recent or stale from now on may be newer than the answers, and waits for the next
+    // update.
+    let (mut recent, mut stale, wants_total) = {
+        let mut list = shared.list.lock();
+        (list.recent.clone(), std::mem::take(&mut list.stale), !list.total_views.is_zero())
     };
-    shared.list.lock().stale.clear();
     let changed = fetch_changes(shared, client).await;
     let changed = changed.inspect_err(|_| shared.list.lock().stale.extend(&stale))?;
+    stale.retain(|id| !changed.contains(id));
     let total = if wants_total { Some(client.unread().await) } else { None };
+    // The cluster does not know of an unsent message, so its conversation stays recent.
     let unsent = conversations_with_unsent_messages(shared, client).await?;
-    let (settled, single, is_complete) = {
-        let mut list = shared.list.lock();
-        stale.retain(|id| !changed.contains(id));
-        let mut settled =
-            Vec::from_iter(recent.into_values().filter(|it| !unsent.contains(&it.address.id)));
-        // The cluster's list learns of a message a moment after its delivery.
-        let is_behind = |recent: &&Recent| {
-            let entry = list.entries.get(&recent.address.id);
-            entry.is_none_or(|entry| entry.active_at_ms < recent.at_ms)
-        };
-        stale.extend(settled.iter().filter(is_behind).map(|recent| recent.address.id));
-        stale.extend(list.unavailable.keys());
-        let single =
-            Vec::from_iter(std::iter::from_fn(|| stale.pop_first()).take(SINGLE_FETCHES_MAX));
-        settled.retain(|recent| !stale.contains(&recent.address.id));
-        list.stale.extend(&stale);
+    recent.retain(|id, _| !unsent.contains(id));
+
+    stale.extend(shared.list.lock().entries_behind(&recent));
+    let fetched_now =
+        Vec::from_iter(std::iter::from_fn(|| stale.pop_first()).take(SINGLE_FETCHES_MAX));
+    // Those that fail are noted in `failed`.
+    let _ = fetch_entries(shared, client, fetched_now).await;
+
+    let mut batch = Batch::new(shared);
+    let has_failures = {
+        let list = &mut shared.list.lock();
+        recent.retain(|id, _| !stale.contains(id) && !list.failed.contains(id));
+        recent.into_values().for_each(|recent| batch.settle(list, &recent));
+        list.stale.extend(stale);
+        list.is_synced = true;
         if let Some(Ok(total)) = &total {
             list.progress.total = Some((*total).into());
         }
-        (settled, single, stale.is_empty())
+        !list.failed.is_empty() || !list.unavailable.is_empty() || matches!(total, Some(Err(_)))
     };
-    let fetched = fetch_entries(shared, client, single).await;
-    let mut batch = Batch::new(shared);
-    for old in settled.into_iter().filter(|_| fetched.is_ok()) {
-        let mut list = shared.list.lock();
-        if list.recent.get(&old.address.id).is_some_and(|now| now.at_ms == old.at_ms) {
-            list.recent.remove(&old.address.id);
-            batch.changed.push(old.address.id);
-        }
-        let entry_at_ms = list.entries.get(&old.address.id).map_or(0, |entry| entry.active_at_ms);
-        let at_ms = if old.is_received { old.at_ms } else { entry_at_ms };
-        list.progress.settled_until_ms = list.progress.settled_until_ms.max(at_ms);
-    }
-    shared.list.lock().is_synced = true;
     batch.finish(client).await?;
-    total.transpose()?;
-    fetched.map(|()| is_complete)
+    Ok(if has_failures { Update::Partial } else { Update::Complete })
 }
 
 /// Applies the changes since the token, and returns the conversations that they name.
@@ -456,8 +511,7 @@ async fn fetch_changes(shared: &Shared, client: &Client) -> Result<BTreeSet<Conv
     for _ in 0..CHANGE_PAGES_MAX {
         let token = {
             let list = shared.list.lock();
-            let is_too_large =
-                list.entries.len() > ENTRIES_MAX && Arc::strong_count(&list.list_views) == 1;
+            let is_too_large = list.entries.len() > ENTRIES_MAX && list.list_views.is_zero();
             list.progress.token.clone().filter(|_| !is_too_large)
         };
         let Some(token) = token else { break };

@@ -111,12 +111,13 @@ impl Messages {
         send(&self.0.shared, self.0.shared.address(peer)?, message, Origin::Written).await
     }
 
-    /// Waits until nothing is queued any more. Call it before a short-lived program stops.
+    /// Waits until no message and no change is queued any more. Call it before a short-lived program
+    /// stops. It does not wait for read marks.
     pub async fn wait_until_sent(&self) -> Result<()> {
         let shared = &self.0.shared;
         let mut changes = shared.changes();
         shared
-            .call(|client| async move {
+            .with_client(|client| async move {
                 while shared.queue.lock().has_work() || !client.pending_sends().await?.is_empty() {
                     // Even the news that it has lagged is a reason to look again.
                     let _ = changes.recv().await;
@@ -127,7 +128,8 @@ impl Messages {
             .await
     }
 
-    /// Queues a message that was refused again, behind the others.
+    /// Queues a message that was refused again. It follows the messages that have been sent since, but
+    /// may precede one that is still uploading a file.
     ///
     /// # Errors
     /// The code `not_found` if no refused message has this id.
@@ -186,7 +188,7 @@ impl Messages {
     pub async fn get(&self, peer: &Peer, seq: u64) -> Result<Option<Message>> {
         let (shared, address) = (&self.0.shared, self.0.shared.address(peer)?);
         address.message(seq)?;
-        let found = shared.call(|client| async move {
+        let found = shared.with_client(|client| async move {
             history::load_each(shared, &client, &address, vec![seq]).await
         });
         Ok(found.await?.pop())
@@ -231,7 +233,7 @@ impl Messages {
     pub async fn pinned(&self, peer: &Peer) -> Result<Vec<Message>> {
         let (shared, address) = (&self.0.shared, self.0.shared.address(peer)?);
         shared
-            .call(|client| async move {
+            .with_client(|client| async move {
                 if shared.is_online() {
                     list::fetch_entry(shared, &client, address.id).await?;
                 }
@@ -267,7 +269,7 @@ impl Messages {
         let body = json!(EditMessageRequest::new(edit, Some(change_id)));
         self.0
             .shared
-            .perform(json_request(
+            .send_request(json_request(
                 Method::PATCH,
                 format!("/v1/messages/{}", address.message(seq)?),
                 &body,
@@ -279,7 +281,10 @@ impl Messages {
     pub async fn remove_reaction(&self, peer: &Peer, seq: u64, user_id: &str) -> Result<()> {
         let id = self.0.shared.address(peer)?.message(seq)?;
         let user = encode_segment(parse_user("user_id", user_id)?.as_str());
-        self.0.shared.perform(delete_request(format!("/v1/messages/{id}/reactions/{user}"))).await
+        self.0
+            .shared
+            .send_request(delete_request(format!("/v1/messages/{id}/reactions/{user}")))
+            .await
     }
 
     /// Queues a copy of a message's text and files, labelled as forwarded, and returns its id. The
@@ -334,7 +339,7 @@ impl Messages {
                 .await?;
         }
         let request = json_request(Method::POST, "/v1/link-previews", &json!({ "url": url }));
-        Ok(link_preview_of_rest(parse(&self.0.shared.request(request).await?)?).into())
+        Ok(link_preview_of_rest(parse(&self.0.shared.fetch_bytes(request).await?)?).into())
     }
 
     /// Finds up to `limit` messages (at most 100) that contain all words of `query`, in one
@@ -354,7 +359,10 @@ impl Messages {
         }
         let scope = within.map(|peer| shared.address(&peer)).transpose()?.map(|address| address.to);
         let found = shared
-            .call(|client| async move { client.search_messages(query, scope, limit).await })
+            .with_client(|client| async move {
+                let is_reachable = async { shared.check_reachable().await.is_ok() };
+                client.search_store_and_cluster(query, scope, limit, is_reachable).await
+            })
             .await?;
         let hit = |hit: crate::SearchHit| {
             let peers =
@@ -380,7 +388,7 @@ impl Messages {
     pub async fn receipts(&self, peer: &Peer, seq: u64) -> Result<Receipts> {
         let id = self.0.shared.address(peer)?.message(seq)?;
         let message: api_types::messages::Message =
-            self.0.shared.get(&format!("/v1/messages/{id}")).await?;
+            self.0.shared.fetch_json(&format!("/v1/messages/{id}")).await?;
         let ids = |names: Option<Vec<api_types::scalars::Name>>| {
             names.into_iter().flatten().map(|name| name.0).collect()
         };
@@ -401,7 +409,7 @@ impl Messages {
             reason: reason.to_owned(),
             message_text: text,
         };
-        self.0.shared.perform(json_request(Method::POST, "/v1/reports", &json!(request))).await
+        self.0.shared.send_request(json_request(Method::POST, "/v1/reports", &json!(request))).await
     }
 
     /// Says whether the user is typing. Call it on every key press: it sends at most one frame in 3 s.
@@ -422,7 +430,7 @@ impl Messages {
         let check = |client| async move {
             super::encryption::is_encrypted(&self.0.shared, &client, address).await
         };
-        if self.0.shared.call(check).await? {
+        if self.0.shared.with_client(check).await? {
             Err(SynodError::refused("encrypted_only", detail))
         } else {
             Ok(())
@@ -490,7 +498,7 @@ async fn enqueue(
         let _ = handover.send(Ok(client.enqueue_with(message, records).await?));
     } else {
         let must_encrypt = was_encrypted || client.is_known_encrypted(id).await;
-        let files = copy_files(shared, std::mem::take(&mut message.files)).await?;
+        let files = copy_files(shared, std::mem::take(&mut message.files)).await?.keep();
         let staged = StagedMessage { message, files: files.clone(), must_encrypt, failure: None };
         let pushed = shared
             .push_job(address.clone(), Work::Send(Box::new(staged)), Some(handover), records)
@@ -508,19 +516,35 @@ async fn enqueue(
     Ok((message_id.to_string(), in_outbox))
 }
 
-async fn copy_files(shared: &Arc<Shared>, files: Vec<NewFile>) -> Result<Vec<StagedFile>> {
+/// Copies that no job refers to yet. They are deleted if the call that made them fails or is cancelled.
+struct NewCopies {
+    shared: Arc<Shared>,
+    files: Vec<StagedFile>,
+}
+
+impl NewCopies {
+    fn keep(mut self) -> Vec<StagedFile> {
+        std::mem::take(&mut self.files)
+    }
+}
+
+impl Drop for NewCopies {
+    fn drop(&mut self) {
+        self.shared.remove_copies(&self.files);
+    }
+}
+
+async fn copy_files(shared: &Arc<Shared>, files: Vec<NewFile>) -> Result<NewCopies> {
+    let mut copies = NewCopies { shared: shared.clone(), files: Vec::new() };
     if files.is_empty() {
-        return Ok(Vec::new());
+        return Ok(copies);
     }
     let detail = "need a messenger with a directory of its own";
     let directory =
         shared.uploads_directory().ok_or_else(|| SynodError::invalid("files", detail))?;
-    let shared = shared.clone();
     blocking(move || {
-        let mut copies = Vec::new();
         for file in files {
-            let copy = StagedFile::copy_from(file, &directory);
-            copies.push(copy.inspect_err(|_| shared.remove_copies(&copies))?);
+            copies.files.push(StagedFile::copy_from(file, &directory)?);
         }
         Ok(copies)
     })

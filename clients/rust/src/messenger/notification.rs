@@ -13,6 +13,7 @@ use chat::{CanonicalId, Seq, UserId};
 use e2ee::{Keyring, Received};
 use proto::frames;
 
+use super::history::BEYOND_END;
 use super::message::frame_of_rest;
 use super::peer::{Address, parse_conversation, parse_seq};
 use super::session::{Session, rest_client};
@@ -101,7 +102,10 @@ pub async fn read_notification(
             relations::fold(&mut messages, snapshot.relations.clone(), Some(&keyring(&snapshot)?));
             messages.into_iter().next()
         }
-        None => Box::pin(reader.fetch_and_decrypt(&snapshot, id)).await?,
+        None => match Box::pin(reader.fetch_and_decrypt(&snapshot, id)).await {
+            Err(error) if error.code() == Some(BEYOND_END) => None,
+            fetched => fetched?,
+        },
     };
     let shown = message.and_then(|it| Message::new(&me, &Address::of_message(&me, &it)?, &it));
     let Some(message) = shown.filter(|message| !message.is_deleted) else { return Ok(None) };

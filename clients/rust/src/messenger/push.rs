@@ -70,7 +70,7 @@ impl Push {
         };
         let request =
             RestRequest { idempotent: false, ..json_request(Method::POST, PUSH_PATH, &body) };
-        let created: CreatedPushRegistration = parse(&shared.request(request).await?)?;
+        let created: CreatedPushRegistration = parse(&shared.fetch_bytes(request).await?)?;
         values::write(&client, vec![values::put(STORED_KEY, &(created.id.0, target))]).await
     }
 
@@ -84,14 +84,14 @@ impl Push {
     async fn remove_all_but(&self, kept: Option<&str>) -> Result<bool> {
         let shared = &self.0.shared;
         let device = shared.client()?.credentials().device.to_string();
-        let list: PushRegistrationList = shared.get(PUSH_PATH).await?;
+        let list: PushRegistrationList = shared.fetch_json(PUSH_PATH).await?;
         let mut has_kept = false;
         for registration in list.registrations.iter().filter(|it| it.device_id.0 == device) {
             if Some(registration.id.0.as_str()) == kept {
                 has_kept = true;
             } else {
                 shared
-                    .perform(delete_request(format!(
+                    .send_request(delete_request(format!(
                         "{PUSH_PATH}/{}",
                         encode_segment(&registration.id)
                     )))

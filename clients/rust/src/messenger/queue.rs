@@ -1,5 +1,8 @@
 //! The durable queue for work that goes over REST: messages with files, changes to messages, and the
-//! user's marks on conversations. A message without files goes straight to the client's outbox.
+//! user's marks on conversations.
+//!
+//! It comes before the *outbox*, which is the [`Client`]'s own durable queue. The outbox takes complete
+//! messages, and sends them over the connection. A message without files goes straight there.
 //!
 //! Each job is a value in the store, and is deleted when it is done. Doing a job twice is harmless,
 //! so a process that is killed repeats it. A conversation has two *lanes*, each of which runs its jobs
@@ -96,31 +99,37 @@ struct StoredJob {
 }
 
 /// Gets the future of a message's acknowledgement, once the message is in the outbox.
-pub(super) type Handover = oneshot::Sender<Result<SendFuture>>;
+pub(super) type OutboxWaiter = oneshot::Sender<Result<SendFuture>>;
 
 #[derive(Debug)]
 struct Job {
     address: Address,
     work: Work,
     /// The job is going into the outbox, so it can no longer be discarded here.
-    is_leaving: bool,
+    is_entering_outbox: bool,
     cancel: CancellationToken,
-    waiter: Option<Handover>,
+    waiter: Option<OutboxWaiter>,
 }
 
-/// A conversation, and whether this is its lane for messages.
-type Lane = (ConversationId, bool);
+/// The jobs of one lane run one after the other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Messages(ConversationId),
+    Changes(ConversationId),
+}
 
 impl Job {
-    fn new(address: Address, work: Work, waiter: Option<Handover>) -> Job {
-        Job { address, work, is_leaving: false, cancel: CancellationToken::new(), waiter }
+    fn new(address: Address, work: Work, waiter: Option<OutboxWaiter>) -> Job {
+        Job { address, work, is_entering_outbox: false, cancel: CancellationToken::new(), waiter }
     }
 
     /// Returns `None` for a message that has failed, which holds nothing up.
     fn lane(&self) -> Option<Lane> {
         match &self.work {
-            Work::Send(staged) => staged.failure.is_none().then_some((self.address.id, true)),
-            _ => Some((self.address.id, false)),
+            Work::Send(staged) => {
+                staged.failure.is_none().then_some(Lane::Messages(self.address.id))
+            }
+            _ => Some(Lane::Changes(self.address.id)),
         }
     }
 
@@ -149,7 +158,7 @@ impl Queue {
     }
 
     pub(super) fn is_sending_to(&self, id: ConversationId) -> bool {
-        self.jobs.values().any(|job| job.lane() == Some((id, true)))
+        self.jobs.values().any(|job| job.lane() == Some(Lane::Messages(id)))
     }
 
     /// Returns all jobs in order, each with its conversation.
@@ -253,7 +262,7 @@ impl Shared {
         self: &Arc<Self>,
         address: Address,
         work: Work,
-        waiter: Option<Handover>,
+        waiter: Option<OutboxWaiter>,
         mut records: Vec<Record>,
     ) -> Result<()> {
         self.detach(|shared| async move {
@@ -281,12 +290,13 @@ impl Shared {
         self.notify(Scope::Conversation(id));
     }
 
-    /// Removes a message that waits here. Returns false if there is none, or it is just leaving.
+    /// Removes a message that waits here. Returns false if there is none, or it is entering the outbox.
     pub(super) async fn discard_staged(self: &Arc<Self>, message_id: &str) -> Result<bool> {
         let run = self.current_run()?;
         let (number, mut job) = {
             let mut queue = self.queue.lock();
-            let number = queue.find_message(message_id).filter(|it| !queue.jobs[it].is_leaving);
+            let number =
+                queue.find_message(message_id).filter(|it| !queue.jobs[it].is_entering_outbox);
             let Some(found) = number.and_then(|it| queue.jobs.remove_entry(&it)) else {
                 return Ok(false);
             };
@@ -319,7 +329,8 @@ impl Shared {
             let number =
                 queue.find_message(message_id).filter(|it| queue.jobs[it].lane().is_none());
             match number.and_then(|it| queue.jobs.remove_entry(&it)) {
-                Some((number, Job { address, work: Work::Send(staged), .. })) => {
+                Some((number, Job { address, work: Work::Send(staged), cancel, .. })) => {
+                    cancel.cancel();
                     (number, address, staged)
                 }
                 _ => return Ok(false),
@@ -399,9 +410,13 @@ pub(super) async fn work(shared: Arc<Shared>, client: Client) {
         for (number, job) in &shared.queue.lock().jobs {
             if let Some(lane) = job.lane().filter(|lane| busy_lanes.insert(*lane)) {
                 let run = Box::pin(worker.run(*number, job.address.clone(), job.work.clone()));
-                let run = job.cancel.clone().run_until_cancelled_owned(run);
+                let (number, cancel, client) = (*number, job.cancel.clone(), &client);
                 running.push(async move {
-                    run.await;
+                    cancel.run_until_cancelled(run).await;
+                    if cancel.is_cancelled() {
+                        // The job may have stored its progress just after the user removed it.
+                        let _ = values::write(client, vec![values::delete(key(number))]).await;
+                    }
                     lane
                 });
             }
@@ -465,7 +480,7 @@ impl Worker<'_> {
             self.shared.change_staged(number, |it| it.failure = Some(Failure::from(&error)));
         let mut queue = self.shared.queue.lock();
         let job = queue.jobs.get_mut(&number)?;
-        job.is_leaving = false;
+        job.is_entering_outbox = false;
         job.waiter.take().map(|waiter| waiter.send(Err(error)));
         record
     }
@@ -495,15 +510,20 @@ impl Worker<'_> {
             message_id: Some(staged.message.assign_id()?),
             body,
         };
-        let set_leaving = |is_leaving| {
-            self.shared.queue.lock().jobs.get_mut(&number).map(|job| job.is_leaving = is_leaving)
+        let set_entering_outbox = |is_entering_outbox| {
+            self.shared
+                .queue
+                .lock()
+                .jobs
+                .get_mut(&number)
+                .map(|job| job.is_entering_outbox = is_entering_outbox)
         };
-        if set_leaving(true).is_none() {
+        if set_entering_outbox(true).is_none() {
             return Ok(());
         }
         let enqueued = self.client.enqueue_with(message, vec![values::delete(key(number))]).await;
         let sending = enqueued.inspect_err(|_| {
-            set_leaving(false);
+            set_entering_outbox(false);
         })?;
         let job = self.shared.queue.lock().jobs.remove(&number);
         job.and_then(|job| job.waiter).map(|waiter| waiter.send(Ok(sending)));
@@ -579,7 +599,8 @@ impl Worker<'_> {
         let _permit = self.requests.acquire().await;
         let applied = self.client.change_message(address.message(seq)?, op, &id).await?;
         if applied.change > 0 {
-            // Otherwise the old state would show until the node delivers the change, as it also does.
+            // When this job ends, the timeline shows the stored message again. So store the changed one
+            // now. If that fails, the node still delivers the change a moment later.
             let _ = history::fetch_before(self.client, address, seq + 1, 1).await;
         }
         Ok(())

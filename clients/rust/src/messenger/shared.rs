@@ -30,6 +30,9 @@ use crate::{Client, RestError};
 /// How many changes a view, and how many events a listener, may lag behind.
 const CHANGES_BUFFERED: usize = 512;
 const EVENTS_BUFFERED: usize = 1024;
+/// How long a call that needs a node waits while the client is offline. It is enough for the client to
+/// try the next node, if only one has failed.
+const OFFLINE_WAIT: Duration = Duration::from_secs(2);
 
 /// What may have changed, so that the views which show it read it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,6 +174,18 @@ impl Shared {
         let _ = self.connection.subscribe().wait_for(is_online).await;
     }
 
+    /// Fails if the client is offline and stays so for a moment. A request would otherwise be repeated
+    /// until its timeout, and the user would wait for what is known already.
+    pub(super) async fn check_reachable(&self) -> Result<()> {
+        if matches!(self.connection(), ConnectionState::Offline { .. }) {
+            let _ = tokio::time::timeout(OFFLINE_WAIT, self.wait_until_online()).await;
+            if !self.is_online() {
+                return Err(SynodError::unavailable("the client is offline"));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn is_in_background(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.is_in_background())
     }
@@ -195,7 +210,7 @@ impl Shared {
     }
 
     /// Runs `work` with the client, and abandons it when the run ends.
-    pub(super) async fn call<T, E, F>(&self, work: impl FnOnce(Client) -> F) -> Result<T>
+    pub(super) async fn with_client<T, E, F>(&self, work: impl FnOnce(Client) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, E>>,
         SynodError: From<E>,
@@ -206,6 +221,19 @@ impl Shared {
             None | Some(Err(SynodError::Stopped)) => Err(self.why_not_running()),
             Some(result) => result,
         }
+    }
+
+    /// Like [`Shared::with_client`], for work that cannot succeed without a node.
+    pub(super) async fn with_online_client<T, E, F>(
+        &self,
+        work: impl FnOnce(Client) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<T, E>>,
+        SynodError: From<E>,
+    {
+        self.check_reachable().await?;
+        self.with_client(work).await
     }
 
     /// Runs `work` to its end even if the caller stops waiting, for steps that belong together.
@@ -221,11 +249,14 @@ impl Shared {
     }
 
     /// Sends a GET request, and parses the response.
-    pub(super) async fn get<T: DeserializeOwned + Send + 'static>(&self, path: &str) -> Result<T> {
-        self.call(|client| async move { client.fetch_json(path).await }).await
+    pub(super) async fn fetch_json<T: DeserializeOwned + Send + 'static>(
+        &self,
+        path: &str,
+    ) -> Result<T> {
+        self.with_online_client(|client| async move { client.fetch_json(path).await }).await
     }
 
-    /// Like [`Shared::get`], but stores the response under `key`, and returns that while offline.
+    /// Like [`Shared::fetch_json`], but stores the response under `key`, and returns that while offline.
     pub(super) async fn get_or_stored<T>(&self, path: &str, key: &str) -> Result<T>
     where
         T: Serialize + DeserializeOwned + Send + 'static,
@@ -235,7 +266,7 @@ impl Shared {
             Some(stored) if !self.is_online() => return Ok(stored),
             stored => stored,
         };
-        match self.get(path).await {
+        match self.fetch_json(path).await {
             Ok(fetched) => {
                 values::write(&client, vec![values::put(key, &fetched)]).await?;
                 Ok(fetched)
@@ -245,13 +276,16 @@ impl Shared {
     }
 
     /// Sends a request, and returns the body of the response.
-    pub(super) async fn request(&self, request: RestRequest<'_>) -> Result<Bytes> {
-        self.call(|client| async move { exchange(&client, &request).await.map(|it| it.body) }).await
+    pub(super) async fn fetch_bytes(&self, request: RestRequest<'_>) -> Result<Bytes> {
+        self.with_online_client(|client| async move {
+            exchange(&client, &request).await.map(|it| it.body)
+        })
+        .await
     }
 
     /// Sends a request whose response is of no interest.
-    pub(super) async fn perform(&self, request: RestRequest<'_>) -> Result<()> {
-        self.request(request).await.map(drop)
+    pub(super) async fn send_request(&self, request: RestRequest<'_>) -> Result<()> {
+        self.fetch_bytes(request).await.map(drop)
     }
 }
 

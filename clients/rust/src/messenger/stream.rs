@@ -83,7 +83,7 @@ impl Messages {
 
     /// Asks the writer of a partial message to stop. It then sends the text so far as its message.
     pub async fn stop_stream(&self, peer: &Peer, message_id: &str) -> Result<()> {
-        self.0.shared.perform(withdrawal(&self.0.shared.address(peer)?, message_id)).await
+        self.0.shared.send_request(withdrawal(&self.0.shared.address(peer)?, message_id)).await
     }
 }
 
@@ -154,7 +154,7 @@ impl StreamedAnswer {
             // Only after the last partial message, which would bring the answer back. If either
             // request fails, the readers drop what they show after a while.
             if poster.task.await.unwrap_or(false) {
-                let _ = shared.perform(request).await;
+                let _ = shared.send_request(request).await;
             }
             let _ = set_typing(&shared, id, false).await;
         }
@@ -194,15 +194,19 @@ async fn post_partials(
     let mut has_shown = false;
     texts.mark_changed();
     while let Some(Ok(())) = end.run_until_cancelled(texts.changed()).await {
-        let check = shared
-            .call(|client| async move { encryption::is_encrypted(shared, &client, address).await });
+        let check = shared.with_client(|client| async move {
+            encryption::is_encrypted(shared, &client, address).await
+        });
         let Some(is_encrypted) = end.run_until_cancelled(check).await else { break };
         let text = texts.borrow_and_update().clone();
         if must_encrypt || is_encrypted != Ok(false) || text.is_empty() {
             let _ = set_typing(shared, address.id, true).await;
         } else {
             let body = json!({ target_field(address): address.peer.id(), "messageId": message_id, "messageText": text });
-            match shared.perform(json_request(Method::POST, "/v1/messages/partial", &body)).await {
+            match shared
+                .send_request(json_request(Method::POST, "/v1/messages/partial", &body))
+                .await
+            {
                 // As in a channel.
                 Err(error) if error.is_permanent() => break,
                 _ => has_shown = true,

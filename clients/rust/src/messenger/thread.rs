@@ -132,7 +132,7 @@ impl ThreadView {
                 history::load_each(shared, &client, &address, Vec::from_iter(seqs.clone())).await?;
                 Ok((seqs, page.next_after_id.flatten().is_some()))
             };
-            let (seqs, has_more) = shared.call(fetch).await?;
+            let (seqs, has_more) = shared.with_client(fetch).await?;
             Ok(Box::new(move |view: &mut Self| {
                 view.listed_up_to =
                     seqs.last().map(|seq| CanonicalId { seq: Seq(*seq), ..root }).or(after);

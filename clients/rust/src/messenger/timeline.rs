@@ -227,7 +227,7 @@ struct TimelineView {
     connections: u64,
     /// The `before` of the last page that was fetched.
     last_fetch: Option<u64>,
-    _registered: Arc<()>,
+    _registered: super::list::ViewCount,
 }
 
 impl TimelineView {
@@ -263,7 +263,7 @@ impl TimelineView {
             (shared.clone(), self.address.clone(), self.connections);
         Box::pin(async move {
             let (shared, address) = (&shared, &address);
-            let page = shared.call(|client| async move {
+            let page = shared.with_client(|client| async move {
                 let limit = limit.min(PAGE_MAX.into()) as u32;
                 let page = history::fetch_before(&client, address, u64::MAX, limit);
                 // The header can do without the entry, and the list's task tries again.
@@ -291,7 +291,7 @@ impl TimelineView {
             if is_repeated {
                 tokio::time::sleep(REFETCH_DELAY).await;
             }
-            let page = shared.call(|client| async move {
+            let page = shared.with_client(|client| async move {
                 history::fetch_before(&client, &address, before, limit).await
             });
             let page = page.await?;

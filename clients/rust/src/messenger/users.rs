@@ -90,7 +90,7 @@ impl Users {
     /// off, it finds only a whole id.
     pub async fn search(&self, query: &str) -> Result<Vec<Profile>> {
         let path = format!("/v1/users?query={}&limit=20", encode_segment(query));
-        let found: api::FoundUsers = self.0.shared.get(&path).await?;
+        let found: api::FoundUsers = self.0.shared.fetch_json(&path).await?;
         Ok(found.users.into_iter().map(Profile::from).collect())
     }
 
@@ -126,7 +126,7 @@ impl Users {
     /// Stops a user from writing to this user, adding them to groups and seeing their presence, or
     /// allows that again.
     pub async fn set_blocked(&self, user_id: &str, is_blocked: bool) -> Result<()> {
-        self.0.shared.perform(flag_request(user_path("blocks", user_id)?, is_blocked)).await?;
+        self.0.shared.send_request(flag_request(user_path("blocks", user_id)?, is_blocked)).await?;
         // This only updates the stored list.
         let _ = self.blocked().await;
         Ok(())
@@ -149,7 +149,8 @@ pub(super) async fn load_avatar(
     if let Ok(image) = tokio::fs::read(&file).await {
         return Ok(image);
     }
-    let image = messenger.shared.request(RestRequest::new(Method::GET, path, None)).await?.to_vec();
+    let image =
+        messenger.shared.fetch_bytes(RestRequest::new(Method::GET, path, None)).await?.to_vec();
     blocking(move || {
         create_private_dir(&directory)?;
         // The names are hashes, so this evicts at random.

@@ -18,6 +18,9 @@ use super::{ConnectionState, Result, SynodError};
 
 /// The changes within this time share one read. It is shorter than a frame of a screen.
 const COALESCE_DELAY: Duration = Duration::from_millis(10);
+/// What a view assumes if it was too slow and has missed changes. It then does what it would after a
+/// reconnect, when anything may have changed too.
+const ANYTHING: Scope = Scope::Connection;
 
 /// Something that is read from the store and from the client's memory.
 pub(super) trait View: Send + Sized + 'static {
@@ -122,7 +125,7 @@ impl<V: View> ViewTask<V> {
                 Some(fetched) = OptionFuture::from(self.fetch.as_mut()) => self.on_fetched(fetched),
                 Some(()) = OptionFuture::from(self.wake_at.map(sleep_until)) => {}
                 scope = self.changes.recv() => {
-                    if !self.note(scope.unwrap_or(Scope::Connection)) {
+                    if !self.note(scope.unwrap_or(ANYTHING)) {
                         continue;
                     }
                     sleep(COALESCE_DELAY).await;
@@ -155,15 +158,15 @@ impl<V: View> ViewTask<V> {
         loop {
             match self.changes.try_recv() {
                 Ok(scope) => self.note(scope),
-                // What was missed may have been anything.
-                Err(TryRecvError::Lagged(_)) => self.note(Scope::Connection),
+                Err(TryRecvError::Lagged(_)) => self.note(ANYTHING),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             };
         }
         let reading = match Box::pin(self.view.read(&self.shared)).await {
             Ok(reading) => reading,
             Err(error) => {
-                // A client that is not running announces when it runs again.
+                // Only a busy store needs a timer. After any other error the client is not running, and
+                // this task is woken when it runs again.
                 let is_busy = matches!(error, SynodError::Unavailable { .. });
                 self.wake_at = is_busy.then(|| Instant::now() + self.backoff.next_delay());
                 return self.answer_waiters(&Err(error));

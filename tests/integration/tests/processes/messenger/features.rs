@@ -2,9 +2,11 @@
 
 use synod_client::messenger::{
     ConnectionState, ConversationFilter, Delivery, Draft, KeyBackupUse, MessageEncryption,
-    Messenger, NewGroup, NewMessage, NotificationLevel, Peer, Role, SynodError, VerificationState,
+    Messenger, NewGroup, NewMessage, NotificationLevel, Peer, Role, SynodError, TokenCallback,
+    VerificationState,
 };
 use tests::{wait_until, with_timeout};
+use tokio::sync::{mpsc, oneshot};
 
 use super::{Screen, World, is_caught_up, open, send, watch_until};
 
@@ -34,6 +36,7 @@ async fn converse(world: &World, alice: &Messenger, bob: &Messenger, team: &Peer
     let expected =
         if encrypted { MessageEncryption::Decrypted } else { MessageEncryption::Plaintext };
     assert_eq!(his.messages()[0].encryption, expected);
+    assert_eq!(bob.messages().get(team, first.seq + 1000).await, Ok(None));
 
     bob.messages().set_typing(team, true).await.expect("it runs");
     hers.until(|_, status| status.typing == ["bob"]).await;
@@ -120,6 +123,10 @@ async fn the_list_and_the_total_follow_marks_that_another_device_made_offline() 
     let stored = stored.expect("it is stored");
     assert!(stored.is_pinned && stored.is_marked_unread, "{stored:?}");
     assert_eq!((stored.unread, stored.draft), (0, Some(draft)));
+    let is_offline = |state: &ConnectionState| matches!(state, ConnectionState::Offline { .. });
+    watch_until(&mut phone.watch_connection(), is_offline).await;
+    let offline = SynodError::Unavailable { detail: "the client is offline".to_owned() };
+    assert_eq!(phone.groups().get("team").await, Err(offline));
 
     world.cluster.start_all().await;
     rows.until(|rows, _| {
@@ -220,4 +227,75 @@ async fn the_token_function_replaces_a_session_that_has_ended() {
     send(&alice, &Peer::user("bob"), "back again").await;
     alice.stop().await;
     watch_until(&mut states, |state| *state == ConnectionState::Stopped).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_function_can_neither_change_the_user_nor_hold_up_a_suspension() {
+    let world = World::start().await;
+    world.backend.provision("alice").await;
+    let path = "/v1/admin/users/alice/sessions";
+    let session = world.backend.ok(&format!("POST {path}"), serde_json::json!({})).await;
+    // Each call of the token function waits for the test to answer it.
+    let (calls, mut called) = mpsc::unbounded_channel();
+    let token = TokenCallback::new(move || {
+        let (answer, answered) = oneshot::channel::<String>();
+        calls.send(answer).expect("the test listens");
+        answered
+    });
+    let mut start_as = async |user| {
+        let answer = async { called.recv().await.expect("a call").send(session.to_string()) };
+        tokio::join!(Messenger::with_token(world.options(user), user, token.clone()), answer).0
+    };
+    let wrong = start_as("bob").await;
+    assert!(matches!(wrong, Err(SynodError::InvalidInput { .. })), "{wrong:?}");
+    let alice = start_as("alice").await.expect("it is her session");
+    watch_until(&mut alice.watch_connection(), is_caught_up).await;
+
+    world.backend.ok(&format!("DELETE {path}"), serde_json::json!({})).await;
+    let unanswered = with_timeout(called.recv()).await.expect("a call");
+    alice.suspend().await.expect("it has a directory");
+    assert!(!unanswered.is_closed(), "the suspension has waited for the call to time out");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bot_gets_messages_as_they_are_now_and_no_plaintext_in_an_encrypted_conversation() {
+    let world = World::start().await;
+    let (alice, bot) = (world.device("alice").await, world.device("bot").await);
+    let (to_bot, to_alice) = (Peer::user("bot"), Peer::user("alice"));
+    send(&alice, &to_bot, "plaintext").await;
+    with_timeout(alice.encryption().enable(&to_bot)).await.expect("it is encrypted");
+    send(&alice, &to_bot, "first").await;
+    let (second, third) = (send(&alice, &to_bot, "oops").await, send(&alice, &to_bot, "x").await);
+    let mut screen = open(&bot, &to_alice);
+    screen.shows(&["plaintext", "first", "oops", "x"]).await;
+
+    // Each call of the handler waits for the test to let it return.
+    let (calls, mut called) = mpsc::unbounded_channel();
+    let consumer = bot.clone();
+    tokio::spawn(async move {
+        let handler = |message: synod_client::messenger::Message| {
+            let (finish, finished) = oneshot::channel::<()>();
+            calls.send((message.text, finish)).expect("the test listens");
+            async { Ok(finished.await?) }
+        };
+        consumer.consume(handler).await
+    });
+    let (text, finish) = with_timeout(called.recv()).await.expect("a call");
+    assert_eq!(text, "first");
+    alice.messages().delete(&to_bot, second.seq).await.expect("queued");
+    alice.messages().edit(&to_bot, third.seq, "last").await.expect("queued");
+    screen.shows(&["plaintext", "first", "(deleted)", "last"]).await;
+    finish.send(()).expect("the handler waits");
+    let (text, finish) = with_timeout(called.recv()).await.expect("a call");
+    assert_eq!(text, "last");
+
+    // A message that was handled during a suspension is marked as read afterwards.
+    bot.suspend().await.expect("it has a directory");
+    finish.send(()).expect("the handler waits");
+    bot.resume().await.expect("the store opens");
+    wait_until("the bot's reading shows", async || {
+        let message = alice.messages().get(&to_bot, third.seq).await.expect("it runs");
+        message.expect("it exists").delivery == Some(Delivery::Read)
+    })
+    .await;
 }
