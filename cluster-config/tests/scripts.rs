@@ -1,7 +1,7 @@
 //! Golden script tests of the state machine. Each line that starts with `>` is a command, followed
 //! by its expected output. The scripts double as executable documentation.
 //!
-//! `SYNOD_REWRITE=1 cargo test -p cluster-config scripts` overwrites them with the current output.
+//! `SYNOD_REWRITE=1 cargo test -p synod-cluster-config scripts` overwrites them with the current output.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

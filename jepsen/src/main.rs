@@ -1,4 +1,4 @@
-//! The command line of the fault injection suite (`cargo run --release -p jepsen -- …`). It only
+//! The command line of the fault injection suite (`cargo run --release -p synod-jepsen -- …`). It only
 //! parses arguments and calls the library.
 //!
 //! Exit codes: 0 valid, 1 violated, 2 unknown, 3 the harness failed or the cluster never became

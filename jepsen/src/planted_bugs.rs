@@ -139,7 +139,7 @@ pub fn build(project: &Path) -> Result<PathBuf, String> {
                 "--package",
                 "synod",
                 "--package",
-                "jepsen",
+                "synod-jepsen",
             ])
             .args(features)
             .current_dir(project)

@@ -2,7 +2,7 @@
 //! disks and a dedicated thread for each node's groups. It measures only this crate and openraft:
 //! there are no sockets, fsyncs or tables.
 //!
-//! Run it with `cargo bench -p raft --bench propose`. A numeric argument sets the seconds per case.
+//! Run it with `cargo bench -p synod-raft --bench propose`. A numeric argument sets the seconds per case.
 
 #[path = "../tests/cluster/harness.rs"]
 mod harness;

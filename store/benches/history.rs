@@ -1,6 +1,6 @@
 //! What a message costs the default engine as history grows.
 //!
-//! `cargo bench -p store --bench history -- MESSAGES [CONVERSATIONS]` writes messages of about 100
+//! `cargo bench -p synod-store --bench history -- MESSAGES [CONVERSATIONS]` writes messages of about 100
 //! bytes to random conversations, by default 100 to each, with the rows and lookups of a shard.
 //! Figures are those of the whole process, background threads included.
 

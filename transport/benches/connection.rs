@@ -1,7 +1,7 @@
 //! Benchmarks the server-side cost of a connection: echoed messages per second, CPU time per
 //! message and memory per idle connection.
 //!
-//! `cargo bench -p transport --bench connection [-- KIND]` re-executes this program as a server
+//! `cargo bench -p synod-transport --bench connection [-- KIND]` re-executes this program as a server
 //! process with one worker thread, so the measured CPU time and memory are the server's alone. Each
 //! message is 300 bytes in and 300 bytes out. The benchmark prints numbers for comparison and has
 //! no pass threshold.

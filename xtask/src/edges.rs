@@ -9,8 +9,8 @@ use toml::{Table, Value};
 use crate::finding::Finding;
 use crate::tree::SourceTree;
 
-/// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
-/// package name. `planted` is lowest, because any crate may have planted bugs behind a
+/// The layer of each crate. A crate may depend only on lower layers. Crates are listed by the
+/// name under which they are imported. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
 const LAYERS: [(&str, i8); 38] = [
     ("planted", -1),
@@ -109,6 +109,8 @@ fn check_manifest(crate_dir: &str, text: &str) -> Vec<Finding> {
     }
     let package =
         manifest.get("package").and_then(|it| it.get("name")?.as_str()).unwrap_or_default();
+    // Most packages are imported without their prefix.
+    let package = package.strip_prefix("synod-").filter(|it| *it != "client").unwrap_or(package);
     let Some(layer) = layer_of(package) else {
         let message = "this crate has no layer: add it to xtask/src/edges.rs and ARCHITECTURE.md";
         return vec![Finding::new(&path, 0, message)];

@@ -126,7 +126,7 @@ fn build() -> bool {
         .args(["build", "--quiet"])
         // `--workspace` resolves the same dependency features as the tests, so their build is
         // reused.
-        .args(["--workspace", "--features", "fuzz/engine", "--bin", "fuzz"])
+        .args(["--workspace", "--features", "synod-fuzz/engine", "--bin", "fuzz"])
         .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
         .env(WRAPPER_ENV, "1")
         .status();

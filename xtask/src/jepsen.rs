@@ -10,7 +10,8 @@ use crate::{paths, subprocess};
 
 /// The exit code when there is no verdict.
 pub(crate) const EXIT_HARNESS_FAILURE: u8 = 3;
-const BUILD: [&str; 5] = ["build", "--release", "--no-default-features", "--package", "jepsen"];
+const BUILD: [&str; 5] =
+    ["build", "--release", "--no-default-features", "--package", "synod-jepsen"];
 
 /// Builds the harness and runs it with `arguments`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {

@@ -5,7 +5,7 @@ use crate::{paths, subprocess};
 /// Returns whether all workloads ran.
 pub(crate) fn run(arguments: &[String]) -> bool {
     let mut perf = subprocess::program(paths::target_dir().join("debug/perf"));
-    subprocess::succeeds(subprocess::cargo().args(["build", "--package", "perf"]))
+    subprocess::succeeds(subprocess::cargo().args(["build", "--package", "synod-perf"]))
         && subprocess::succeeds(perf.args(arguments))
 }
 

@@ -26,9 +26,9 @@ const RELEASE_ARGUMENTS: [&str; 8] = [
     "--package",
     "synod",
     "--package",
-    "jepsen",
+    "synod-jepsen",
     "--package",
-    "sim",
+    "synod-sim",
 ];
 
 /// Keeps the assertions of the workspace and of openraft in the optimised build.
@@ -105,7 +105,7 @@ fn build(is_release: bool, with_planted_bugs: bool) -> Option<PathBuf> {
     command.args(["build", "--quiet", "--bin", "sim"]).args(arguments);
     command.args(config.iter().flat_map(|value| ["--config", value]));
     if with_planted_bugs {
-        command.args(["--features", "sim/planted"]);
+        command.args(["--features", "synod-sim/planted"]);
     }
     command.current_dir(paths::workspace_root()).stdin(Stdio::null());
     subprocess::succeeds(&mut command).then(|| paths::target_dir().join(dir).join("sim"))

@@ -131,7 +131,7 @@ fn build() -> Result<BTreeMap<&'static str, Vec<u8>>> {
     // options are unstable, but the compiler is pinned.
     cargo.env("RUSTC_BOOTSTRAP", "1");
     cargo.env("RUSTFLAGS", "-Zlocation-detail=none -Zfmt-debug=shallow");
-    cargo.args(["build", "--package", "e2ee-wasm", "--profile", "wasm", "--target", TARGET]);
+    cargo.args(["build", "--package", "synod-e2ee-wasm", "--profile", "wasm", "--target", TARGET]);
     subprocess::check(&mut cargo)?;
 
     let built = paths::target_dir().join(TARGET).join("wasm");
@@ -195,7 +195,7 @@ fn packages() -> Result<Vec<Package>> {
         subprocess::output(subprocess::cargo().current_dir(paths::workspace_root()).args(arguments))
     };
     let options = ["--target", TARGET, "--edges", "normal,no-proc-macro", "--prefix", "none"];
-    let tree = cargo(&[&["tree", "--package", "e2ee-wasm"], &options[..]].concat())?;
+    let tree = cargo(&[&["tree", "--package", "synod-e2ee-wasm"], &options[..]].concat())?;
     let linked: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
     let Metadata { mut packages } =
         serde_json::from_str(&cargo(&["metadata", "--format-version", "1"])?)?;

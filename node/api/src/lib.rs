@@ -31,7 +31,7 @@
 //! 4. State which credentials open it in `tests/integration/tests/authorisation/route_rules.rs`,
 //!    and for a user route, which roles may call it in `rest.rs` beside it. The tests fail for a
 //!    route without a rule, or without an input in `cli/tests/abuse/expensive_inputs.rs`.
-//! 5. Regenerate the OpenAPI document: `SYNOD_REWRITE=1 cargo test -p api -p operator docs`.
+//! 5. Regenerate the OpenAPI document: `SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs`.
 
 mod backend;
 pub mod caller;

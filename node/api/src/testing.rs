@@ -94,6 +94,6 @@ pub fn assert_checked_in(name: &str, text: &str) {
     let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         checked_in == text,
-        "docs/{name} is out of date; run SYNOD_REWRITE=1 cargo test -p api -p operator docs"
+        "docs/{name} is out of date; run SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs"
     );
 }

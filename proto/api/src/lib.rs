@@ -10,7 +10,7 @@
 //! public form here, as in [`messages::Message::new`], so that a message reads the same in a frame,
 //! a history page, an event and an export.
 //!
-//! After changing a type, run `SYNOD_REWRITE=1 cargo test -p api -p operator docs` to update the
+//! After changing a type, run `SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs` to update the
 //! documents in `docs/`.
 
 #[cfg(not(feature = "openapi"))]

@@ -3,7 +3,7 @@
 //!
 //! Each family of samples has a file in `golden/` with one line per sample: its name and its bytes
 //! in hex. Existing lines never change. To append lines for new samples, run `SYNOD_REWRITE=1 cargo
-//! test -p proto --test golden`.
+//! test -p synod-proto --test golden`.
 
 #![allow(clippy::too_many_lines, reason = "the samples are long tables")]
 

@@ -322,7 +322,7 @@ mod tests {
         let documented = std::fs::read_to_string(&path).unwrap_or_default();
         assert!(
             documented == default_file(),
-            "docs/reference/node.toml is stale; run SYNOD_REWRITE=1 cargo test -p runtime \
+            "docs/reference/node.toml is stale; run SYNOD_REWRITE=1 cargo test -p synod-runtime \
              config::reference"
         );
     }

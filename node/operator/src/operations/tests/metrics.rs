@@ -274,7 +274,7 @@ fn render_page() -> String {
     let mut page = String::from(
         "# Metrics\n\nEach node exports these metrics at `GET /metrics` on its operations \
          port. This page is generated from \
-         `node/operator/src/operations/metrics/list.rs`:\n`SYNOD_REWRITE=1 cargo test -p operator metrics`. \
+         `node/operator/src/operations/metrics/list.rs`:\n`SYNOD_REWRITE=1 cargo test -p synod-operator metrics`. \
          Names use base units, and counters end in `_total`. A histogram is exported as \
          `_bucket`, `_sum` and `_count`.\nLabel cardinality is bounded: no label holds a user, \
          device, conversation or address.\n",
@@ -309,6 +309,6 @@ fn metrics_page_is_up_to_date() {
     let on_disk = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         on_disk == render_page(),
-        "the metrics page is stale; run SYNOD_REWRITE=1 cargo test -p operator metrics"
+        "the metrics page is stale; run SYNOD_REWRITE=1 cargo test -p synod-operator metrics"
     );
 }
