@@ -296,9 +296,10 @@ fn duplicate_or_conflict(existing: &Asset, new: &Asset) -> Outcome {
         && existing.size == new.size
         && existing.sha256 == new.sha256
         && existing.media_type == new.media_type;
-    match same {
-        true => Outcome::Duplicate(CommitInfo { at: existing.created_at, ..CommitInfo::default() }),
-        false => Outcome::Conflict(Conflict::MessageIdUsed),
+    if same {
+        Outcome::Duplicate(CommitInfo { at: existing.created_at, ..CommitInfo::default() })
+    } else {
+        Outcome::Conflict(Conflict::MessageIdUsed)
     }
 }
 

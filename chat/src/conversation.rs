@@ -377,10 +377,12 @@ impl Conversation {
     pub(crate) fn check_visible(&self, user: &UserId, seq: Seq) -> Result<(), Refusal> {
         let in_history =
             self.members.get(user).is_some_and(|member| self.head.permitted_from(member) <= seq);
-        match in_history && seq <= self.head.last_seq {
-            true if seq <= self.head.expired => Err(Refusal::MessageExpired),
-            true => Ok(()),
-            false => Err(Refusal::NoSuchMessage),
+        if !in_history || seq > self.head.last_seq {
+            Err(Refusal::NoSuchMessage)
+        } else if seq <= self.head.expired {
+            Err(Refusal::MessageExpired)
+        } else {
+            Ok(())
         }
     }
 

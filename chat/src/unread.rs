@@ -146,9 +146,10 @@ impl UnreadBlock {
     /// Replaces the mentions of the message `seq`.
     pub fn set_mentions(&mut self, seq: Seq, mentions: &BTreeSet<UserId>) {
         for item in std::mem::take(self).items() {
-            match item.seq(Self::number_of(seq)) == seq {
-                true => self.push_item(seq, item.sender(), mentions, item.mentions_all()),
-                false => self.0.extend(item.0),
+            if item.seq(Self::number_of(seq)) == seq {
+                self.push_item(seq, item.sender(), mentions, item.mentions_all())
+            } else {
+                self.0.extend(item.0)
             }
         }
     }

@@ -172,11 +172,10 @@ impl NodeClients {
             Err(error) => return (((address, Err(error)), None), None),
         };
         let status = flatten_response(&address, timeout_at(deadline, node.status()).await);
-        let metrics = match with_metrics && status.is_ok() {
-            true => {
-                timeout_at(deadline, node.fetch_text(&["metrics"])).await.ok().and_then(Result::ok)
-            }
-            false => None,
+        let metrics = if with_metrics && status.is_ok() {
+            timeout_at(deadline, node.fetch_text(&["metrics"])).await.ok().and_then(Result::ok)
+        } else {
+            None
         };
         // Drop the client of an unreachable node: its host name may resolve to another address by
         // now.

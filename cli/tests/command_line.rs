@@ -285,11 +285,10 @@ fn commands_with_json(home: &TestHome) -> BTreeSet<String> {
         let args: Vec<&str> = subcommand.split_whitespace().chain(["--help"]).collect();
         let help = stdout(&home.run(&args));
         // The top-level help has several groups of commands, between the usage and the options.
-        let listing = match subcommand.is_empty() {
-            true => help.split_once("\nOptions:\n").map(|(groups, _)| groups),
-            false => {
-                help.split_once("\nCommands:\n").and_then(|(_, rest)| rest.split("\n\n").next())
-            }
+        let listing = if subcommand.is_empty() {
+            help.split_once("\nOptions:\n").map(|(groups, _)| groups)
+        } else {
+            help.split_once("\nCommands:\n").and_then(|(_, rest)| rest.split("\n\n").next())
         };
         let Some(listing) = listing else {
             if help.lines().any(|line| line.trim_start().starts_with("--json")) {

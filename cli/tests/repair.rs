@@ -34,9 +34,10 @@ fn copy_dir(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).expect("readable") {
         let path = entry.expect("readable").path();
         let to = to.join(path.file_name().expect("an entry has a name"));
-        match path.is_dir() {
-            true => copy_dir(&path, &to),
-            false => drop(std::fs::copy(&path, &to).expect("writable")),
+        if path.is_dir() {
+            copy_dir(&path, &to)
+        } else {
+            drop(std::fs::copy(&path, &to).expect("writable"))
         }
     }
 }

@@ -56,9 +56,10 @@ fn commands(config: &ClusterConfig, step: &Step) -> Vec<Command> {
         Step::Split { shard, part, upper } => {
             let group = nth(shard);
             let slots = config.shards[&group].slots.clone();
-            let slots = match upper {
-                true => slots.end.saturating_sub(part)..slots.end,
-                false => slots.start..slots.start + part,
+            let slots = if upper {
+                slots.end.saturating_sub(part)..slots.end
+            } else {
+                slots.start..slots.start + part
             };
             vec![Command::SplitShard { group, slots, if_epoch: config.epoch }]
         }

@@ -317,9 +317,10 @@ fn start_workload(shared: &Arc<SharedState>, devices: &DeviceClients) -> JoinSet
                     (external.actor() * 1000 + purpose + chat_index + 10_000) as u64,
                 )
             };
-            match actor.numbers_messages {
-                true => tasks.spawn(Arc::clone(external).send_loop(chat_index, rng(0))),
-                false => tasks.spawn(Arc::clone(external).pipelined_send_loop(chat_index)),
+            if actor.numbers_messages {
+                tasks.spawn(Arc::clone(external).send_loop(chat_index, rng(0)))
+            } else {
+                tasks.spawn(Arc::clone(external).pipelined_send_loop(chat_index))
             };
             tasks.spawn(Arc::clone(external).confirm_loop(chat_index, rng(500)));
         }

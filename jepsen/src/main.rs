@@ -244,22 +244,24 @@ fn synod_binary(explicit: Option<PathBuf>) -> Result<PathBuf, String> {
     let path = explicit
         .or_else(default_path)
         .ok_or("cannot locate the synod binary: specify it with --synod")?;
-    match path.is_file() {
-        true => Ok(path),
-        false => Err(format!(
+    if path.is_file() {
+        Ok(path)
+    } else {
+        Err(format!(
             "{} does not exist: run cargo build --release -p synod, or specify the binary \
              with --synod",
             path.display()
-        )),
+        ))
     }
 }
 
 fn check(path: &Path, json: bool) -> Result<u8, String> {
     let history = verdict::load_history(path)?;
     let analysis = verdict::analyze_standalone(&history);
-    match json {
-        true => println!("{}", verdict::to_json(&history, &analysis)),
-        false => print!("{}", verdict::to_text(&history, &analysis)),
+    if json {
+        println!("{}", verdict::to_json(&history, &analysis))
+    } else {
+        print!("{}", verdict::to_text(&history, &analysis))
     }
     Ok(analysis.exit_code())
 }

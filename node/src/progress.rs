@@ -209,11 +209,12 @@ fn set_partitioned(node: &NodeHandle, is_partitioned: bool) {
     }
     // Report it at once, so that a peer in the same position does not transfer its groups here.
     node.peers.set_health(local_health(&node.raft));
-    match is_partitioned {
-        true => tracing::warn!(
+    if is_partitioned {
+        tracing::warn!(
             "this node cannot reach a node that others reach; transferring its leaderships"
-        ),
-        false => tracing::info!("no other node reaches more nodes than this one any more"),
+        )
+    } else {
+        tracing::info!("no other node reaches more nodes than this one any more")
     }
 }
 

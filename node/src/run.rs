@@ -193,12 +193,11 @@ fn handle_rejection(config: &Config, reason: NodeRejection) -> Result<(), Error>
         }
         NodeRejection::JournalBehind => {
             disk::mark_rolled_back(config)?;
-            match config.is_static_cluster() {
-                true => {
-                    "its id is fixed in its config file, so run `synod node replace` to get a \
+            if config.is_static_cluster() {
+                "its id is fixed in its config file, so run `synod node replace` to get a \
                      join token for a new node"
-                }
-                false => "restart it, and it rejoins as a new node",
+            } else {
+                "restart it, and it rejoins as a new node"
             }
         }
         NodeRejection::Duplicate => {

@@ -188,9 +188,10 @@ impl frames::MessageState {
             deleted: patch.deleted.is_some(),
             reactions: reactions_to_wire(patch),
             replies: patch.replies,
-            digest: match body_changed {
-                true => Bytes::copy_from_slice(&message.digest().0),
-                false => Bytes::new(),
+            digest: if body_changed {
+                Bytes::copy_from_slice(&message.digest().0)
+            } else {
+                Bytes::new()
             },
         }
     }

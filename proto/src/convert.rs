@@ -232,10 +232,12 @@ impl From<crate::rows::IssuerName> for chat::IssuerName {
 
 /// Returns the origin with these `issuer` and `provisioned` fields.
 pub(crate) fn account_origin(issuer: String, provisioned: bool) -> chat::AccountOrigin {
-    match issuer.is_empty() {
-        true if provisioned => chat::AccountOrigin::Backend,
-        true => chat::AccountOrigin::Password,
-        false => chat::AccountOrigin::Issuer(issuer),
+    if !issuer.is_empty() {
+        chat::AccountOrigin::Issuer(issuer)
+    } else if provisioned {
+        chat::AccountOrigin::Backend
+    } else {
+        chat::AccountOrigin::Password
     }
 }
 

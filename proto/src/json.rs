@@ -88,9 +88,10 @@ impl<'de> Visitor<'de> for ValueVisitor {
 /// # Errors
 /// If `bytes` is not valid JSON in UTF-8, is nested too deeply, or does not match `T`.
 pub fn from_slice<T: DeserializeOwned + 'static>(bytes: &[u8]) -> serde_json::Result<T> {
-    match is_value::<T>() {
-        true => from_value(serde_json::from_slice::<AnyValue>(bytes)?.0),
-        false => serde_json::from_slice(bytes),
+    if is_value::<T>() {
+        from_value(serde_json::from_slice::<AnyValue>(bytes)?.0)
+    } else {
+        serde_json::from_slice(bytes)
     }
 }
 

@@ -57,32 +57,33 @@ impl LocalHealth {
     fn check_disk(&self, journal: &store::Journal) {
         let slow = journal.check_disk_health();
         if self.slow_disk.swap(slow, Ordering::AcqRel) != slow {
-            match slow {
-                true => {
-                    tracing::warn!("journal disk is slow: transferring leadership to other nodes")
-                }
-                false => tracing::info!("journal disk is no longer slow"),
+            if slow {
+                tracing::warn!("journal disk is slow: transferring leadership to other nodes")
+            } else {
+                tracing::info!("journal disk is no longer slow")
             }
         }
         let free_bytes = || journal.stats().free_bytes;
         let low = journal.is_disk_low();
         if self.low_disk.swap(low, Ordering::AcqRel) != low {
-            match low {
-                true => tracing::warn!(
+            if low {
+                tracing::warn!(
                     free_bytes = free_bytes(),
                     "journal disk space is low: less than the reserve is free"
-                ),
-                false => tracing::info!("journal disk space recovered"),
+                )
+            } else {
+                tracing::info!("journal disk space recovered")
             }
         }
         let critical = journal.is_disk_critically_low();
         if self.critical_disk.swap(critical, Ordering::AcqRel) != critical {
-            match critical {
-                true => tracing::warn!(
+            if critical {
+                tracing::warn!(
                     free_bytes = free_bytes(),
                     "journal disk almost full: less than half of the reserve is free"
-                ),
-                false => tracing::info!("journal disk space is no longer critically low"),
+                )
+            } else {
+                tracing::info!("journal disk space is no longer critically low")
             }
         }
     }

@@ -117,10 +117,8 @@ impl Replica {
 
     /// Returns the health that `node` reports, plus what is known of its replica of this group.
     pub(crate) fn health_of(&self, node: NodeId) -> NodeHealth {
-        let reported = match node == self.node {
-            true => self.health.load(),
-            false => self.network.health(node),
-        };
+        let reported =
+            if node == self.node { self.health.load() } else { self.network.health(node) };
         let stalled = self.progress.lock().is_voter_stalled(node);
         let is_under_repair = node == self.node && self.state_machine.apply_gate.is_closed();
         let diverged = is_under_repair || self.diverged.lock().contains(&node);

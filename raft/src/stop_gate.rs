@@ -40,9 +40,10 @@ impl StopGate {
         let mut call = pin!(call);
         poll_fn(|context| {
             let is_closed = self.is_closed.read();
-            match *is_closed {
-                true => Poll::Ready(Err(Fatal::Stopped.into())),
-                false => call.as_mut().poll(context),
+            if *is_closed {
+                Poll::Ready(Err(Fatal::Stopped.into()))
+            } else {
+                call.as_mut().poll(context)
             }
         })
         .await

@@ -47,9 +47,10 @@ impl DiskFile for HookedFile {
         self.inner.write_at(bytes, offset)
     }
     fn sync_data(&self) -> io::Result<()> {
-        match self.hooks.fail_next_sync.swap(false, Ordering::SeqCst) {
-            true => Err(io::Error::other("injected fsync failure")),
-            false => self.inner.sync_data(),
+        if self.hooks.fail_next_sync.swap(false, Ordering::SeqCst) {
+            Err(io::Error::other("injected fsync failure"))
+        } else {
+            self.inner.sync_data()
         }
     }
     fn len(&self) -> io::Result<u64> {

@@ -88,10 +88,8 @@ impl ModelHarness {
             }
             Step::Scan { start, end, descending, rows_max } => {
                 let mut expected = in_range(&self.model, &start, &end);
-                let direction = match descending {
-                    true => Direction::Descending,
-                    false => Direction::Ascending,
-                };
+                let direction =
+                    if descending { Direction::Descending } else { Direction::Ascending };
                 if descending {
                     expected.reverse();
                 }

@@ -108,9 +108,10 @@ impl EvictionQueue {
         if let Some(before) = rank(&ids) {
             self.ranking.remove(&before);
         }
-        match is_member {
-            true => self.len += usize::from(ids.insert(id)),
-            false => self.len -= usize::from(ids.remove(&id)),
+        if is_member {
+            self.len += usize::from(ids.insert(id))
+        } else {
+            self.len -= usize::from(ids.remove(&id))
         }
         if let Some(after) = rank(&ids) {
             self.ranking.insert(after);
@@ -195,9 +196,10 @@ impl Shared {
         }
         let (unauthenticated_count, unauthenticated) = table.unauthenticated.next_victim(address);
         let (_, surplus) = table.surplus.next_victim(address);
-        let victim = match unauthenticated_count > cap / UNAUTHENTICATED_FRACTION {
-            true => unauthenticated,
-            false => surplus.or(unauthenticated),
+        let victim = if unauthenticated_count > cap / UNAUTHENTICATED_FRACTION {
+            unauthenticated
+        } else {
+            surplus.or(unauthenticated)
         };
         self.evict(table, victim)
     }

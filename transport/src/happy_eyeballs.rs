@@ -24,12 +24,13 @@ pub(crate) async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStr
         let next = remaining.next();
         let all_started = next.is_none();
         attempts.extend(next.map(TcpStream::connect));
-        let result = match all_started {
-            true => attempts.next().await,
-            false => match timeout(ATTEMPT_DELAY, attempts.next()).await {
+        let result = if all_started {
+            attempts.next().await
+        } else {
+            match timeout(ATTEMPT_DELAY, attempts.next()).await {
                 Ok(result) => result,
                 Err(_) => continue,
-            },
+            }
         };
         match result {
             Some(Ok(stream)) => return Ok(stream),

@@ -146,9 +146,10 @@ fn parse_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<Url, E
         return Err(Error::InvalidUrl("must not contain a user name or password"));
     }
     let url = Url::parse(url).map_err(|_| Error::InvalidUrl("is not valid"))?;
-    match allow_private || url.host().is_some_and(ssrf::may_be_public) {
-        true => Ok(url),
-        false => Err(Error::PrivateAddress),
+    if allow_private || url.host().is_some_and(ssrf::may_be_public) {
+        Ok(url)
+    } else {
+        Err(Error::PrivateAddress)
     }
 }
 
@@ -237,9 +238,10 @@ impl Client {
     pub async fn fetch(&self, url: &str, bytes_max: usize) -> Result<Response, Error> {
         let request = Request { url: url.to_owned(), headers: Vec::new(), body: Bytes::new() };
         let response = self.execute(Method::GET, request, bytes_max.saturating_add(1)).await?;
-        match response.body.len() > bytes_max {
-            true => Err(Error::Interrupted(format!("more than {bytes_max} bytes"))),
-            false => Ok(response),
+        if response.body.len() > bytes_max {
+            Err(Error::Interrupted(format!("more than {bytes_max} bytes")))
+        } else {
+            Ok(response)
         }
     }
 

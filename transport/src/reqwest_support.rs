@@ -33,8 +33,9 @@ pub(crate) fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error
 
 /// Describes the cause of `error` without the URL, which may contain a secret.
 pub(crate) fn describe(error: reqwest::Error) -> String {
-    match error.is_timeout() {
-        true => "connection timed out".to_owned(),
-        false => root_cause(&error.without_url()).to_string(),
+    if error.is_timeout() {
+        "connection timed out".to_owned()
+    } else {
+        root_cause(&error.without_url()).to_string()
     }
 }

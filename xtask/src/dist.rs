@@ -122,18 +122,20 @@ fn pack_debian(tools: &Path, dist: &Path) -> Result {
 
 fn pack_sdk(dist: &Path) -> Result {
     let pack = ["pack", "--silent", "--pack-destination", &dist.to_string_lossy()];
-    match web::install("clients/typescript") && web::npm("clients/typescript", &pack) {
-        true => Ok(()),
-        false => Err("cannot pack the SDK; it needs Node.js 20 and npm".into()),
+    if web::install("clients/typescript") && web::npm("clients/typescript", &pack) {
+        Ok(())
+    } else {
+        Err("cannot pack the SDK; it needs Node.js 20 and npm".into())
     }
 }
 
 /// Needs the SDK's build, which [`pack_sdk`] leaves behind.
 fn pack_elements(dist: &Path) -> Result {
     let pack = ["run", "pack:elements", "--", "--pack-destination", &dist.to_string_lossy()];
-    match web::install("clients/web") && web::npm("clients/web", &pack) {
-        true => Ok(()),
-        false => Err("cannot pack the custom elements; see npm's output above".into()),
+    if web::install("clients/web") && web::npm("clients/web", &pack) {
+        Ok(())
+    } else {
+        Err("cannot pack the custom elements; see npm's output above".into())
     }
 }
 

@@ -96,10 +96,11 @@ fn run_planted_bugs(simulator: &Path, arguments: &[String]) -> bool {
 
 /// Builds the simulator and returns the path of its binary, or `None` if the build failed.
 fn build(is_release: bool, with_planted_bugs: bool) -> Option<PathBuf> {
-    let (arguments, config, dir): (&[&str], &[&str], _) = match is_release {
-        true => (&RELEASE_ARGUMENTS, &RELEASE_CONFIG, "release"),
+    let (arguments, config, dir): (&[&str], &[&str], _) = if is_release {
+        (&RELEASE_ARGUMENTS, &RELEASE_CONFIG, "release")
+    } else {
         // `--workspace` resolves the same dependency features as the tests, so they are built once.
-        false => (&["--workspace"], &DEBUG_CONFIG, "debug"),
+        (&["--workspace"], &DEBUG_CONFIG, "debug")
     };
     let mut command = subprocess::cargo();
     command.args(["build", "--quiet", "--bin", "sim"]).args(arguments);

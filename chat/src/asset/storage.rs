@@ -63,9 +63,10 @@ pub fn apply_storage(
     let info = CommitInfo { at, ..CommitInfo::default() };
     match (*command, *charge) {
         (StorageCommand::Reserve { size, .. }, Some(before)) => {
-            match charged_bytes(size) == before.bytes {
-                true => Outcome::Duplicate(CommitInfo { at: before.at, ..CommitInfo::default() }),
-                false => Outcome::Conflict(Conflict::MessageIdUsed),
+            if charged_bytes(size) == before.bytes {
+                Outcome::Duplicate(CommitInfo { at: before.at, ..CommitInfo::default() })
+            } else {
+                Outcome::Conflict(Conflict::MessageIdUsed)
             }
         }
         (StorageCommand::Reserve { size, limit }, None) => {

@@ -87,9 +87,10 @@ impl Conversation {
         self.authorize(inviter, Permission::Invite).map_err(|_| Refusal::InviterNotAllowed)?;
         let departure = prefetched.departure(user);
         departure.check_addable(false)?;
-        match departure.removed > invitation.change {
-            true => Err(Refusal::RemovedSinceInvitation),
-            false => Ok(()),
+        if departure.removed > invitation.change {
+            Err(Refusal::RemovedSinceInvitation)
+        } else {
+            Ok(())
         }
     }
 }
@@ -152,10 +153,12 @@ pub(super) fn set_ban(
     if let Err(refusal) = conversation.authorize(by, Permission::Moderate) {
         return refused(refusal);
     }
-    let mut applied = match banned {
-        true if by == user => refused(Refusal::NotAllowed),
-        true => remove_member(conversation, id, at, by, user, Permission::Moderate, prefetched),
-        false => outcome_only(Outcome::Accepted(head_info(&conversation.head))),
+    let mut applied = if !banned {
+        outcome_only(Outcome::Accepted(head_info(&conversation.head)))
+    } else if by == user {
+        refused(Refusal::NotAllowed)
+    } else {
+        remove_member(conversation, id, at, by, user, Permission::Moderate, prefetched)
     };
     let written = applied.writes.departures.get(user).copied();
     let departure = written.unwrap_or_else(|| prefetched.departure(user));

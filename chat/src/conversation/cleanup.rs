@@ -169,9 +169,10 @@ pub(super) fn apply(
             let is_current = seq > conversation.head.expired && patch.reactions.contains_key(&user);
             let removal = MessageOp::React(String::new());
             let removal = CheckedChange { by: &user, seq, op: &removal, digest: None };
-            match is_current {
-                true => changes::accept(conversation, id, at, removal, prefetched),
-                false => no_op(conversation),
+            if is_current {
+                changes::accept(conversation, id, at, removal, prefetched)
+            } else {
+                no_op(conversation)
             }
         }
         (CleanupCommand::CloseDirect { user }, _) => close_direct(conversation, user),

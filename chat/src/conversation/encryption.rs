@@ -97,9 +97,10 @@ fn check_message_epoch(encryption: &EncryptionState, epoch: Epoch) -> Result<(),
     if encryption.rekey_due() {
         return Err(Refusal::RekeyDue);
     }
-    match (encryption.oldest..=encryption.epoch).contains(&epoch) {
-        true => Ok(()),
-        false => Err(Refusal::StaleEpoch { epoch: encryption.epoch }),
+    if (encryption.oldest..=encryption.epoch).contains(&epoch) {
+        Ok(())
+    } else {
+        Err(Refusal::StaleEpoch { epoch: encryption.epoch })
     }
 }
 
@@ -121,9 +122,10 @@ fn check_handshake(
         check_first_handshake(conversation, sender)?;
     }
     let knows_removal = (removal..=head.last_change).contains(&handshake.change);
-    match knows_removal || planted::bug(planted::Bug::StaleMembersAccepted) {
-        true => Ok(()),
-        false => Err(Refusal::StaleMembers { change: head.last_change }),
+    if knows_removal || planted::bug(planted::Bug::StaleMembersAccepted) {
+        Ok(())
+    } else {
+        Err(Refusal::StaleMembers { change: head.last_change })
     }
 }
 
@@ -131,9 +133,10 @@ fn check_handshake(
 /// the group must be within the encrypted member limit.
 fn check_first_handshake(conversation: &Conversation, sender: &UserId) -> Result<(), Refusal> {
     conversation.authorize(sender, Permission::Encrypt)?;
-    match conversation.members.len() > ENCRYPTED_MEMBERS_MAX {
-        true => Err(Refusal::TooManyMembers { limit: ENCRYPTED_MEMBERS_MAX as u64 }),
-        false => Ok(()),
+    if conversation.members.len() > ENCRYPTED_MEMBERS_MAX {
+        Err(Refusal::TooManyMembers { limit: ENCRYPTED_MEMBERS_MAX as u64 })
+    } else {
+        Ok(())
     }
 }
 

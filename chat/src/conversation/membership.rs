@@ -170,9 +170,10 @@ pub(super) fn admit(
     let outbox = add_to_list_ops(id, group, is_channel, &new, passive.then_some(by));
     let returning = new.iter().filter(|user| prefetched.departures.contains_key(*user));
     let departures = returning.map(|user| (user.clone(), Departure::default())).collect();
-    let mut applied = match conversation.head.is_channel() {
-        true => channel::admit(conversation, new, passive, outbox),
-        false => admit_to_group(conversation, id, at, by, new, passive, outbox),
+    let mut applied = if conversation.head.is_channel() {
+        channel::admit(conversation, new, passive, outbox)
+    } else {
+        admit_to_group(conversation, id, at, by, new, passive, outbox)
     };
     if matches!(applied.outcome, Outcome::Accepted(_)) {
         applied.writes.departures = departures;

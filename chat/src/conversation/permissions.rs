@@ -148,9 +148,10 @@ impl Permissions {
             None if body.mention_all => Self::of(&[Permission::Post, Permission::MentionAll]),
             None => Permission::Post.into(),
         };
-        match body.attachment_uris.is_empty() && body.attachments.is_empty() {
-            true => content,
-            false => content | Permission::Attach,
+        if body.attachment_uris.is_empty() && body.attachments.is_empty() {
+            content
+        } else {
+            content | Permission::Attach
         }
     }
 }
@@ -270,9 +271,10 @@ impl Conversation {
         by: &UserId,
         required: impl Into<Permissions>,
     ) -> Result<(), Refusal> {
-        match self.head.is_backend(by) && !self.head.deleted {
-            true => Ok(()),
-            false => self.head.authorize(self.members.get(by).map(|member| member.role), required),
+        if self.head.is_backend(by) && !self.head.deleted {
+            Ok(())
+        } else {
+            self.head.authorize(self.members.get(by).map(|member| member.role), required)
         }
     }
 }

@@ -148,9 +148,10 @@ pub(super) fn check_grants(
     command: &SendMessage,
     prefetched: &PrefetchedRows,
 ) -> Result<(), Refusal> {
-    match command.body.references_assets() && command.grant_epoch < prefetched.grant_epoch {
-        true => Err(Refusal::StaleGrant),
-        false => Ok(()),
+    if command.body.references_assets() && command.grant_epoch < prefetched.grant_epoch {
+        Err(Refusal::StaleGrant)
+    } else {
+        Ok(())
     }
 }
 

@@ -31,9 +31,10 @@ pub(super) fn list_block(
         None if user.blocks.len() >= ENTRIES_MAX => {
             let lifted = user.blocks.iter().filter(|(_, entry)| !entry.blocked);
             let Some((oldest, _)) = lifted.min_by_key(|(_, entry)| entry.changed_at) else {
-                return match entry.blocked {
-                    true => refused(Refusal::TooManyBlocks { limit: BLOCKS_MAX as u64 }),
-                    false => no_op(at),
+                return if entry.blocked {
+                    refused(Refusal::TooManyBlocks { limit: BLOCKS_MAX as u64 })
+                } else {
+                    no_op(at)
                 };
             };
             let oldest = oldest.clone();

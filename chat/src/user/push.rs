@@ -115,9 +115,10 @@ fn add(user: &mut User, at: Timestamp, id: PushId, new: PushRegistration) -> Use
     if let Some(existing) = user.pushes.get(&id) {
         let same = existing.target == new.target && existing.device == new.device;
         let info = CommitInfo { at: existing.created_at, ..CommitInfo::default() };
-        return match same {
-            true => outcome_only(Outcome::Duplicate(info)),
-            false => outcome_only(Outcome::Conflict(crate::outcome::Conflict::DeviceUsed)),
+        return if same {
+            outcome_only(Outcome::Duplicate(info))
+        } else {
+            outcome_only(Outcome::Conflict(crate::outcome::Conflict::DeviceUsed))
         };
     }
     if !user.devices.contains_key(&new.device) {

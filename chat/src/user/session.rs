@@ -115,9 +115,10 @@ pub(super) fn open_session(
     if let Some(existing) = user.devices.get(&device) {
         let same = existing.refresh_digest == new.refresh_digest && existing.name == new.name;
         let info = CommitInfo { at: existing.created_at, ..CommitInfo::default() };
-        return outcome_only(match same {
-            true => Outcome::Duplicate(info),
-            false => Outcome::Conflict(Conflict::DeviceUsed),
+        return outcome_only(if same {
+            Outcome::Duplicate(info)
+        } else {
+            Outcome::Conflict(Conflict::DeviceUsed)
         });
     }
     let is_full = user.devices.len() >= DEVICES_MAX;

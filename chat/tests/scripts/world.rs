@@ -577,9 +577,10 @@ impl World {
     /// conversation of `user` and `name`.
     fn resolve(&self, user: &UserId, name: &str) -> ConversationId {
         let group = group_id(name);
-        match self.conversations.contains_key(&group) {
-            true => group,
-            false => ConversationId::direct(user, &self::user(name)),
+        if self.conversations.contains_key(&group) {
+            group
+        } else {
+            ConversationId::direct(user, &self::user(name))
         }
     }
 }
@@ -618,9 +619,10 @@ fn backend_command(device: DeviceId, verb: &str, words: &mut Tokenizer) -> UserC
 
 /// Parses an optional `by <issuer>`.
 fn origin(words: &mut Tokenizer) -> chat::AccountOrigin {
-    match words.skip_if("by") {
-        true => chat::AccountOrigin::Issuer(words.word()),
-        false => chat::AccountOrigin::Password,
+    if words.skip_if("by") {
+        chat::AccountOrigin::Issuer(words.word())
+    } else {
+        chat::AccountOrigin::Password
     }
 }
 
@@ -670,15 +672,12 @@ fn push_command(id: &UserId, device: DeviceId, words: &mut Tokenizer) -> PushCom
 
 /// Parses `to bob` or `in team`.
 fn destination(sender: &UserId, words: &mut Tokenizer) -> (Option<UserId>, ConversationId) {
-    match words.skip_if("to") {
-        true => {
-            let receiver = user(&words.word());
-            (Some(receiver.clone()), ConversationId::direct(sender, &receiver))
-        }
-        false => {
-            words.expect("in");
-            (None, group_id(&words.word()))
-        }
+    if words.skip_if("to") {
+        let receiver = user(&words.word());
+        (Some(receiver.clone()), ConversationId::direct(sender, &receiver))
+    } else {
+        words.expect("in");
+        (None, group_id(&words.word()))
     }
 }
 
@@ -688,10 +687,7 @@ fn number(word: &str) -> u64 {
 
 /// Parses an optional `<word> <number>`; 0 if it is absent.
 fn change_after(word: &str, words: &mut Tokenizer) -> ChangeNumber {
-    match words.skip_if(word) {
-        true => ChangeNumber(number(&words.word())),
-        false => ChangeNumber(0),
-    }
+    if words.skip_if(word) { ChangeNumber(number(&words.word())) } else { ChangeNumber(0) }
 }
 
 fn role(word: &str) -> Role {

@@ -62,9 +62,10 @@ impl DemoPage {
     fn redeem(&self, head: &str) -> Option<String> {
         let (secret, _) = head.strip_prefix(CREDENTIALS_REQUEST)?.split_once(' ')?;
         // Compare hashes, so that timing reveals nothing about the secret.
-        Some(match secret_fingerprint(secret) == secret_fingerprint(&self.secret) {
-            true => response("200 OK", &self.credentials),
-            false => response("404 Not Found", ""),
+        Some(if secret_fingerprint(secret) == secret_fingerprint(&self.secret) {
+            response("200 OK", &self.credentials)
+        } else {
+            response("404 Not Found", "")
         })
     }
 }

@@ -154,9 +154,10 @@ fn report_verdict(
         Some(Err(failure)) => (checker::RunSummary::default(), Some(failure)),
         None => (checker::RunSummary::default(), None),
     };
-    let verdict = match interrupted {
-        true => Verdict::Incomplete("interrupted before verification"),
-        false => decide_verdict(&dashboard.findings, summary),
+    let verdict = if interrupted {
+        Verdict::Incomplete("interrupted before verification")
+    } else {
+        decide_verdict(&dashboard.findings, summary)
     };
     let reason = failure.as_ref().map(|failure| failure.message.as_str());
     let report = FinalReport { dashboard, verdict, failure: reason };

@@ -68,12 +68,13 @@ fn format_groups(root: &Command) -> String {
 /// examples; any other shows the first example of each subcommand.
 fn add_examples(command: Command, parent_path: &str) -> Command {
     let path = format!("{parent_path} {}", command.get_name());
-    let examples = match command.has_subcommands() {
-        false => examples_for(&path),
-        true => command
+    let examples = if command.has_subcommands() {
+        command
             .get_subcommands()
             .filter_map(|sub| examples_for(&format!("{path} {}", sub.get_name())).first().copied())
-            .collect(),
+            .collect()
+    } else {
+        examples_for(&path)
     };
     command.after_help(format_examples(&examples)).mut_subcommands(|sub| add_examples(sub, &path))
 }

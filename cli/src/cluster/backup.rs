@@ -80,9 +80,10 @@ pub(crate) async fn now(args: BackupNowArgs) -> CommandResult {
     let json = args.target.admin.json;
     let id = &started.id;
     if args.no_wait {
-        match json {
-            true => outln!("{}", json!(started)),
-            false => outln!("backup {id} started; check its progress with `synod backup ls`"),
+        if json {
+            outln!("{}", json!(started))
+        } else {
+            outln!("backup {id} started; check its progress with `synod backup ls`")
         }
         return Ok(Exit::Ok);
     }

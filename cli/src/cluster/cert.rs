@@ -90,9 +90,8 @@ fn rotation_progress(certs: &CertificateList) -> Option<String> {
         CaRotationStep::Distributing => "distributing the new CA certificate to all nodes",
         CaRotationStep::Issuing => "issuing node certificates from the new CA",
     };
-    let pending = rotation.waits_for.iter().map(|node| match node.alive {
-        true => node.node.to_string(),
-        false => format!("{} (unreachable)", node.node),
+    let pending = rotation.waits_for.iter().map(|node| {
+        if node.alive { node.node.to_string() } else { format!("{} (unreachable)", node.node) }
     });
     Some(format!("{action}; waiting for node {}", pending.collect::<Vec<_>>().join(", ")))
 }

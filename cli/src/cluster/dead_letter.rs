@@ -59,9 +59,10 @@ async fn retry_or_discard(args: DeadLetterSelector, retry: bool) -> CommandResul
     let mut done = Vec::new();
     let mut failed = Vec::new();
     for id in ids {
-        let result = match retry {
-            true => cluster.retry_dead_letter(&id).await,
-            false => cluster.discard_dead_letter(&id).await,
+        let result = if retry {
+            cluster.retry_dead_letter(&id).await
+        } else {
+            cluster.discard_dead_letter(&id).await
         };
         match result.map_err(Failure::from) {
             Ok(()) => done.push(id),
@@ -77,9 +78,10 @@ async fn retry_or_discard(args: DeadLetterSelector, retry: bool) -> CommandResul
     if let ([], [(_, error), ..]) = (&done[..], &failed[..]) {
         return Err(error.clone());
     }
-    let (schema, action) = match retry {
-        true => ("synod/dead-letters-retried/v1", "queued for retry"),
-        false => ("synod/dead-letters-discarded/v1", "discarded"),
+    let (schema, action) = if retry {
+        ("synod/dead-letters-retried/v1", "queued for retry")
+    } else {
+        ("synod/dead-letters-discarded/v1", "discarded")
     };
     let is_complete = failed.is_empty() && warnings.is_empty();
     let errors: Vec<Value> =

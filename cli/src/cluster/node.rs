@@ -238,10 +238,7 @@ async fn set_node_state(
     let cluster = admin_client(admin)?;
     let request = SetNodeStateRequest { state, from, dry_run: *dry_run };
     let response = cluster.set_node_state(*node, &request).await?;
-    let paused = match response.moves.is_empty() {
-        true => None,
-        false => wait::paused_hint(&cluster).await,
-    };
+    let paused = if response.moves.is_empty() { None } else { wait::paused_hint(&cluster).await };
     print_response(admin, &response, |response| {
         let verb = if *dry_run { "would be" } else { "is" };
         outln!("node {node} {verb} {}", response.state);

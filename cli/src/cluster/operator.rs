@@ -96,9 +96,10 @@ async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
         "remainingOperators": invited,
     });
     print_response(admin, &output, |_| {
-        match dry_run {
-            true => outln!("{name} can be removed"),
-            false => outln!("{name} is no longer an operator"),
+        if dry_run {
+            outln!("{name} can be removed")
+        } else {
+            outln!("{name} is no longer an operator")
         }
         if keys.is_none() || invited.is_none() {
             eprintln!(

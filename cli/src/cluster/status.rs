@@ -347,11 +347,10 @@ impl ClusterStatus {
             let to_majority = measured.get((node.nodes.len() / 2).saturating_sub(1));
             let is_far = to_majority.is_some_and(|(time, _)| *time >= FAILING_ROUND_TRIP);
             let (health, effect) =
-                match is_far && node.led_group_count() > 0 && node.single_voters == 0 {
-                    true => {
-                        (Health::Unhealthy, "reads of the shards that it leads fail on other nodes")
-                    }
-                    false => (Health::Degraded, "requests are slow and may time out"),
+                if is_far && node.led_group_count() > 0 && node.single_voters == 0 {
+                    (Health::Unhealthy, "reads of the shards that it leads fail on other nodes")
+                } else {
+                    (Health::Degraded, "requests are slow and may time out")
                 };
             let id = node.node;
             let ms = slowest.as_millis();
@@ -401,12 +400,11 @@ impl ClusterStatus {
             .collect();
         let down = down.iter().map(|node| format!("node {node} is unreachable"));
         reasons.extend(down.map(|description| (description, "synod node ls".to_owned())));
-        let low = match self.is_out_of_space() {
-            true => {
-                "disk space is low here and on too many replicas of a shard: new messages are \
+        let low = if self.is_out_of_space() {
+            "disk space is low here and on too many replicas of a shard: new messages are \
                  refused"
-            }
-            false => "disk space is low, so the node does not lead any shard",
+        } else {
+            "disk space is low, so the node does not lead any shard"
         };
         let slow = "its disk is or recently was slow, so the node does not lead any shard";
         for node in self.responding() {
@@ -593,10 +591,12 @@ fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
             failed.push(address.to_string());
             continue;
         };
-        let state = match node.not_ready.is_empty() {
-            _ if reports(node.node).any(|node| node.draining) => "drained",
-            true => "up",
-            false => "notReady",
+        let state = if reports(node.node).any(|node| node.draining) {
+            "drained"
+        } else if node.not_ready.is_empty() {
+            "up"
+        } else {
+            "notReady"
         };
         let leads = node.led_group_count();
         let groups = node.shards.len();

@@ -52,20 +52,20 @@ pub(crate) async fn run(args: TopArgs) -> CommandResult {
             return Err(Failure::unavailable("no node responds: run `synod health`"));
         }
         let report = ClusterReport::between(&before, &after);
-        let text = match as_json {
-            true => report_json(&report).to_string(),
-            false => view.render(&report, after.no_node_responded().then(|| SystemClock.now())),
+        let text = if as_json {
+            report_json(&report).to_string()
+        } else {
+            view.render(&report, after.no_node_responded().then(|| SystemClock.now()))
         };
-        match live {
-            true => {
-                // A narrow terminal cuts off the last columns instead of wrapping every row.
-                let mut page = String::new();
-                DisableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
-                page.push_str(&text);
-                EnableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
-                outln!("{}{}{page}\n\nPress Ctrl-C to quit", MoveTo(0, 0), Clear(ClearType::All))
-            }
-            false => outln!("{text}"),
+        if live {
+            // A narrow terminal cuts off the last columns instead of wrapping every row.
+            let mut page = String::new();
+            DisableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
+            page.push_str(&text);
+            EnableLineWrap.write_ansi(&mut page).map_err(Failure::internal)?;
+            outln!("{}{}{page}\n\nPress Ctrl-C to quit", MoveTo(0, 0), Clear(ClearType::All))
+        } else {
+            outln!("{text}")
         }
         if run_once {
             return Ok(Exit::Ok);

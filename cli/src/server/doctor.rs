@@ -164,9 +164,10 @@ fn check_keys(config: &Config) -> CheckResult {
         let finding = format!("the node key {} is missing", path.display());
         let fix = "set storage.node_key to the key file of this data directory";
         // A key outside the data directory may be mounted only while the service runs.
-        return match node_key::is_in_data_directory(config) {
-            true => CheckResult::failed("keys", finding, fix),
-            false => CheckResult::warning("keys", finding, fix),
+        return if node_key::is_in_data_directory(config) {
+            CheckResult::failed("keys", finding, fix)
+        } else {
+            CheckResult::warning("keys", finding, fix)
         };
     }
     match rotate_key::find_exposed_key(config) {

@@ -207,9 +207,10 @@ fn apply(args: &ApplyRecoveryArgs) -> CommandResult {
         survivor.peer_client_addresses,
         config.tls.ca_file.clone(),
     ))?;
-    let recovered = match args.dry_run {
-        true => node::recover::dry_run(config),
-        false => node::recover::recover(config, &actor),
+    let recovered = if args.dry_run {
+        node::recover::dry_run(config)
+    } else {
+        node::recover::recover(config, &actor)
     };
     let recovered = recovered.map_err(|error| recover_failure(&error))?;
     let removed: Vec<u64> =

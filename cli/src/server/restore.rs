@@ -16,23 +16,19 @@ pub(crate) async fn fetch(args: BackupFetchArgs) -> CommandResult {
     let config = load_config(&args.config)?;
     let fetched = backup::fetch(&args.from, &config.object_store, &args.dir).await;
     let fetched = fetched.map_err(backup_failure)?;
-    match args.json {
-        true => {
-            let files = fetched.files;
-            let bytes = fetched.bytes;
-            let schema = "synod/backup-fetched/v1";
-            let dir = &args.dir;
-            outln!(
-                "{}",
-                json!({ "schema": schema, "directory": dir, "files": files, "bytes": bytes })
-            );
-        }
-        false => outln!(
+    if args.json {
+        let files = fetched.files;
+        let bytes = fetched.bytes;
+        let schema = "synod/backup-fetched/v1";
+        let dir = &args.dir;
+        outln!("{}", json!({ "schema": schema, "directory": dir, "files": files, "bytes": bytes }));
+    } else {
+        outln!(
             "downloaded {} backup files to {}; use them with `synod backup ls --dir`, \
              `synod backup verify` or `synod restore`",
             fetched.files,
             args.dir.display()
-        ),
+        )
     }
     Ok(Exit::Ok)
 }

@@ -67,9 +67,10 @@ pub(crate) fn run(args: &RotateKeyArgs) -> CommandResult {
         outln!("{}", json!({ "schema": "synod/key-rotated/v1", "key": key, "changed": changed }));
         return Ok(Exit::Ok);
     }
-    match changed {
-        true => outln!("The node key is now {}. Store a copy elsewhere.", key.display()),
-        false => outln!("The node key is already {}.", key.display()),
+    if changed {
+        outln!("The node key is now {}. Store a copy elsewhere.", key.display())
+    } else {
+        outln!("The node key is already {}.", key.display())
     }
     if args.new_key.is_some() {
         outln!("Before you start the node, storage.node_key must name a file with this key.");

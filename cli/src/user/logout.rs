@@ -53,9 +53,10 @@ fn warning(risk: SignOutRisk, unsent: usize) -> Option<String> {
         return (unsent > 0)
             .then(|| format!("{unsent} messages are not sent yet: run `synod chat`"));
     }
-    let consequence = match risk.is_last_device {
-        true => "This is your last device, so signing out loses them for good",
-        false => "Signing out loses those that your other devices do not have",
+    let consequence = if risk.is_last_device {
+        "This is your last device, so signing out loses them for good"
+    } else {
+        "Signing out loses those that your other devices do not have"
     };
     let command = if risk.has_backup { "/backup" } else { "/backup create or /backup restore KEY" };
     Some(format!(

@@ -96,9 +96,10 @@ pub(crate) fn print_message(message: &Message, json: bool) -> bool {
 pub(crate) fn to_safe_json(value: &Value) -> String {
     let mut text = String::new();
     for c in value.to_string().chars() {
-        match is_terminal_control(c) {
-            true => text.push_str(&format!("\\u{:04x}", u32::from(c))),
-            false => text.push(c),
+        if is_terminal_control(c) {
+            text.push_str(&format!("\\u{:04x}", u32::from(c)))
+        } else {
+            text.push(c)
         }
     }
     text

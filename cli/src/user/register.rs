@@ -16,9 +16,10 @@ pub(crate) async fn run(args: RegisterArgs) -> CommandResult {
     synod_client::register(&profile.config, &user, &password)
         .await
         .map_err(|e| call_failure(&e))?;
-    match args.json {
-        true => outln!("{}", json!({ "schema": "synod/user/v1", "userId": user.as_str() })),
-        false => outln!("{user}"),
+    if args.json {
+        outln!("{}", json!({ "schema": "synod/user/v1", "userId": user.as_str() }))
+    } else {
+        outln!("{user}")
     }
     Ok(Exit::Ok)
 }

@@ -64,9 +64,10 @@ pub(super) fn finish_split(
         size: shard.size.of_part(&shard.slots, &split.slots),
         ..Shard::new(split.slots.clone(), replicas)
     };
-    let rest = match split.slots.start == shard.slots.start {
-        true => split.slots.end..shard.slots.end,
-        false => shard.slots.start..split.slots.start,
+    let rest = if split.slots.start == shard.slots.start {
+        split.slots.end..shard.slots.end
+    } else {
+        shard.slots.start..split.slots.start
     };
     shard.size = shard.size.of_part(&shard.slots, &rest);
     shard.slots = rest;

@@ -175,9 +175,10 @@ pub(super) fn replica_entry(shared: &SharedState, chat: usize, message: &Message
     let epoch = sealed.map_or(0, |sealed| sealed.epoch);
     let stored = StoredCiphertext { entry, ciphertext_hash, epoch, is_handshake };
     let first = *shared.ciphertexts.first_seen.lock().entry((chat, entry.seq)).or_insert(stored);
-    match first.ciphertext_hash == ciphertext_hash {
-        true => entry,
-        false => MessageEntry { hash: ciphertext_hash, ..entry },
+    if first.ciphertext_hash == ciphertext_hash {
+        entry
+    } else {
+        MessageEntry { hash: ciphertext_hash, ..entry }
     }
 }
 

@@ -471,12 +471,10 @@ impl ExternalClient {
             duplicate.wire_order = 0;
         }
         self.record_send(self.op_context(*process), OpKind::Invoke, &duplicate, 0, None);
-        let response = match rng.chance(700) {
-            true => {
-                self.send_on_new_connection(&duplicate, rng.index(self.shared.plan.nodes.len()))
-                    .await
-            }
-            false => self.send_once(&duplicate).await,
+        let response = if rng.chance(700) {
+            self.send_on_new_connection(&duplicate, rng.index(self.shared.plan.nodes.len())).await
+        } else {
+            self.send_once(&duplicate).await
         };
         self.record_completion(&duplicate, process, &response);
     }

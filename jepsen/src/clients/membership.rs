@@ -58,9 +58,10 @@ pub(crate) async fn churn_member(
         };
         let conv = shared.conv_refs[chat];
         let by = shared.slots[owner.actor()].device;
-        let (add, remove) = match is_member {
-            true => (Vec::new(), vec![shared.slots[member].user]),
-            false => (vec![shared.slots[member].user], Vec::new()),
+        let (add, remove) = if is_member {
+            (Vec::new(), vec![shared.slots[member].user])
+        } else {
+            (vec![shared.slots[member].user], Vec::new())
         };
         let value = |error| {
             let add = add.clone();
@@ -69,9 +70,10 @@ pub(crate) async fn churn_member(
         };
         let context = OpContext { process, node: 0, transport: OpTransport::Rest };
         shared.recorder.record(context, OpKind::Invoke, value(None));
-        let result = match is_member {
-            true => client.remove_member(&group, &user).await,
-            false => client.add_members(&group, std::slice::from_ref(&user)).await,
+        let result = if is_member {
+            client.remove_member(&group, &user).await
+        } else {
+            client.add_members(&group, std::slice::from_ref(&user)).await
         };
         match result {
             Ok(()) => {

@@ -250,9 +250,10 @@ fn rotate_ca(cluster: &LocalCluster) -> Result<(), String> {
         output = cluster.admin(&["cert", "rotate-ca"])?;
         Ok(true)
     })?;
-    match output["rotation"].is_null() {
-        true => cluster.wait_for_rebalance(),
-        false => Err(format!("the CA rotation did not finish: {output}")),
+    if output["rotation"].is_null() {
+        cluster.wait_for_rebalance()
+    } else {
+        Err(format!("the CA rotation did not finish: {output}"))
     }
 }
 
@@ -287,10 +288,8 @@ fn rolling_restart<T: FnMut(StepResult)>(
     cluster: &mut LocalCluster,
     runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
-    let name = match cluster.switch_to_current_release() {
-        true => "rolling upgrade",
-        false => "rolling restart",
-    };
+    let name =
+        if cluster.switch_to_current_release() { "rolling upgrade" } else { "rolling restart" };
     let all = cluster.node_ids();
     runner.measure_change(cluster, name, &all[..1], |cluster| {
         for node in all.iter().copied() {

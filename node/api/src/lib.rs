@@ -361,9 +361,10 @@ pub fn router(state: Arc<ApiState>) -> Router {
         let throttle_state = (Arc::clone(&state), route.class, Arc::new(metrics));
         let throttle_layer =
             middleware::from_fn_with_state(throttle_state, throttle::limit_request);
-        let handler = match route.is_inline {
-            true => route.handler.clone(),
-            false => route.handler.clone().route_layer(in_background.clone()),
+        let handler = if route.is_inline {
+            route.handler.clone()
+        } else {
+            route.handler.clone().route_layer(in_background.clone())
         };
         router.route(route.mount_path(), handler.route_layer(throttle_layer))
     });
@@ -390,9 +391,10 @@ pub async fn method_not_allowed() -> ApiError {
 }
 
 async fn not_found(uri: Uri) -> ApiError {
-    let detail = match uri.path().ends_with('/') {
-        true => "no such path; remove the trailing slash",
-        false => "no such path",
+    let detail = if uri.path().ends_with('/') {
+        "no such path; remove the trailing slash"
+    } else {
+        "no such path"
     };
     ApiError(Problem::new(ProblemCode::NotFound, detail))
 }

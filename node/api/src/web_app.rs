@@ -91,9 +91,10 @@ impl StaticFile {
         let gzip = self.gzip.as_ref().filter(|_| accepts_gzip(request_headers));
         let Representation { bytes, etag } = gzip.unwrap_or(&self.plain);
         let etag = etag.get_or_init(|| strong_etag(&digest(&SHA256, bytes).as_ref()[..16]));
-        let mut response = match is_not_modified(request_headers, etag) {
-            true => StatusCode::NOT_MODIFIED.into_response(),
-            false => bytes.into_response(),
+        let mut response = if is_not_modified(request_headers, etag) {
+            StatusCode::NOT_MODIFIED.into_response()
+        } else {
+            bytes.into_response()
         };
         let headers = response.headers_mut();
         headers.typed_insert(etag.clone());

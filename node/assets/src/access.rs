@@ -74,9 +74,10 @@ impl AssetService {
         consistency: Consistency,
     ) -> Result<Asset, Problem> {
         let linearizable = !matches!(consistency, Consistency::Local);
-        let asset = match linearizable {
-            true => self.current_record(id).await?,
-            false => self.deps.shards.asset(id).await?,
+        let asset = if linearizable {
+            self.current_record(id).await?
+        } else {
+            self.deps.shards.asset(id).await?
         };
         let asset = asset.filter(|asset| !asset.withdrawn);
         let asset = asset.ok_or_else(|| Problem::new(ProblemCode::NotFound, "asset not found"))?;

@@ -120,9 +120,10 @@ impl AssetService {
     pub(crate) fn sweep_step_interval(&self) -> Duration {
         let steps = u32::from(chat::SLOTS / SLOTS_PER_STEP);
         let round = Duration::from_secs(self.deps.settings.sweep_seconds);
-        match self.deps.cluster.is_any_node_leaving() {
-            true => round.min(DECOMMISSION_ROUND_MAX) / steps,
-            false => round / steps,
+        if self.deps.cluster.is_any_node_leaving() {
+            round.min(DECOMMISSION_ROUND_MAX) / steps
+        } else {
+            round / steps
         }
     }
 

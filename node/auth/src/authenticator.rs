@@ -159,9 +159,10 @@ impl Authenticator {
             None => VerifiedToken::Session(self.tokens.verify(now, token).map_err(from_token)?),
         };
         // Only an API key may act as the backend device, whatever device a token names.
-        match verified.identity().is_backend() {
-            true => Err(Problem::from_code(ProblemCode::Unauthenticated)),
-            false => Ok(verified),
+        if verified.identity().is_backend() {
+            Err(Problem::from_code(ProblemCode::Unauthenticated))
+        } else {
+            Ok(verified)
         }
     }
 
@@ -205,12 +206,11 @@ impl Authenticator {
     /// As for [`Self::ensure_session`].
     pub async fn ensure_request_session(&self, verified: &VerifiedToken) -> Result<(), Problem> {
         let user = &verified.identity().user;
-        match self
-            .profiles
-            .is_admitted(user, |profile| verified.is_settled_by(profile, &self.issuers))
+        if self.profiles.is_admitted(user, |profile| verified.is_settled_by(profile, &self.issuers))
         {
-            true => Ok(()),
-            false => self.ensure_session(verified).await,
+            Ok(())
+        } else {
+            self.ensure_session(verified).await
         }
     }
 
@@ -289,12 +289,10 @@ impl Authenticator {
     /// As for [`Profiles::check_session`].
     pub async fn check_request_session(&self, identity: &Identity) -> Result<(), Problem> {
         let Identity { user, device } = identity;
-        match self
-            .profiles
-            .is_admitted(user, |profile| profile.check_session(user, *device).is_ok())
-        {
-            true => Ok(()),
-            false => self.check_session_active(identity).await,
+        if self.profiles.is_admitted(user, |profile| profile.check_session(user, *device).is_ok()) {
+            Ok(())
+        } else {
+            self.check_session_active(identity).await
         }
     }
 

@@ -111,10 +111,7 @@ impl Issuers {
         let mut all = Vec::with_capacity(issuers.len());
         for issuer in issuers {
             let source = KeySource::from_config(issuer, Arc::clone(fetcher));
-            let keys = match source.is_file() {
-                true => Some(Arc::new(source.read().await?)),
-                false => None,
-            };
+            let keys = if source.is_file() { Some(Arc::new(source.read().await?)) } else { None };
             all.push(TrustedIssuer {
                 config: issuer.clone(),
                 is_application: issuer.application || issuers.len() == 1,
@@ -234,9 +231,10 @@ impl TrustedIssuer {
         let mut delay = self.source.initial_delay();
         loop {
             tokio::time::sleep(delay).await;
-            delay = match self.install_keys(self.source.read().await) {
-                true => self.source.poll_interval(),
-                false => self.source.retry_interval(),
+            delay = if self.install_keys(self.source.read().await) {
+                self.source.poll_interval()
+            } else {
+                self.source.retry_interval()
             };
         }
     }

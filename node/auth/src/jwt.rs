@@ -56,9 +56,10 @@ fn check_header(token: &str) -> Result<()> {
     // The first segment is enough: with extra dots, the library's header contains a dot and fails
     // base64 decoding.
     let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default())?;
-    match str::from_utf8(&header).is_ok_and(proto::json::is_safe_for_value) {
-        true => Ok(()),
-        false => Err(ErrorKind::InvalidToken.into()),
+    if str::from_utf8(&header).is_ok_and(proto::json::is_safe_for_value) {
+        Ok(())
+    } else {
+        Err(ErrorKind::InvalidToken.into())
     }
 }
 

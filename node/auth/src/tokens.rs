@@ -165,9 +165,8 @@ impl KeySet {
 
     /// Returns the verification key with this id.
     fn verifying_key(&self, id: &str) -> Result<&DecodingKey, TokenError> {
-        self.verifying.get(id).ok_or_else(|| match self.may_be_newer(id) {
-            true => TokenError::NewerKey,
-            false => TokenError::UnknownKey,
+        self.verifying.get(id).ok_or_else(|| {
+            if self.may_be_newer(id) { TokenError::NewerKey } else { TokenError::UnknownKey }
         })
     }
 

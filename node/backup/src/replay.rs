@@ -406,14 +406,15 @@ impl ShardReplay {
             return Ok(entry.index < self.next_index);
         }
         self.next_index += 1;
-        let payload = match entry.payload.is_empty() {
-            true => CommittedPayload::Blank,
-            false => CommittedPayload::Commands(self.filter_commands(
+        let payload = if entry.payload.is_empty() {
+            CommittedPayload::Blank
+        } else {
+            CommittedPayload::Commands(self.filter_commands(
                 entry.payload,
                 entry.index,
                 to_ms,
                 holders,
-            )?),
+            )?)
         };
         self.entries.push(CommittedEntry {
             position: Position { term: 0, node: 0, index: entry.index },

@@ -456,9 +456,10 @@ impl BackupService {
         let is_urgent = has_gap || self.0.state.lock().damage.affects_newest;
         let interval = if is_urgent { interval.min(FIRST_BACKUP_DELAY) } else { interval };
         // Only a backup lets the archive shrink.
-        let interval = match self.is_archive_oversized().await {
-            true => interval.min(OVERSIZED_ARCHIVE_DELAY),
-            false => interval,
+        let interval = if self.is_archive_oversized().await {
+            interval.min(OVERSIZED_ARCHIVE_DELAY)
+        } else {
+            interval
         };
         let due = due_in(times, self.0.deps.clock.now().0, interval, self.0.started.elapsed());
         let delay = self.0.state.lock().remaining_backoff();

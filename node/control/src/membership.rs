@@ -133,9 +133,10 @@ pub fn should_redirect_clients(
 pub fn single_voter_advice(config: &ClusterConfig) -> (usize, String) {
     let is_single = |shard: &Shard| shard.replicas.len() == 1;
     // A replication factor of two results in one voter.
-    let count = match config.replication > 2 {
-        true => config.shards.values().filter(|shard| is_single(shard)).count(),
-        false => 0,
+    let count = if config.replication > 2 {
+        config.shards.values().filter(|shard| is_single(shard)).count()
+    } else {
+        0
     };
     if count == 0 {
         return (0, String::new());

@@ -265,9 +265,10 @@ impl SurvivorDir {
             let offline::StoredState { position, slots } = offline::stored_state(tables, group)?;
             let Some(slots) = slots.or_else(|| self.cluster.initial_slots(group)) else { continue };
             // A group that was just split off has the voters of its parent.
-            let listed = match self.cluster.shards.contains_key(&group) {
-                true => group,
-                false => self.cluster.shard_of(Slot(slots.start)),
+            let listed = if self.cluster.shards.contains_key(&group) {
+                group
+            } else {
+                self.cluster.shard_of(Slot(slots.start))
             };
             let is_voter = self.cluster.replicas(listed).contains(&NodeId(node));
             let log = logs.get(&group.0);

@@ -169,9 +169,10 @@ impl Fanout {
     }
 
     fn post_to_audience(&self, conversation: ConversationId, audience: &Audience, hint: &Hint) {
-        match audience.is_channel {
-            true => self.registry.post_to_subscribers(conversation, hint),
-            false => self.registry.post_all(&audience.members, hint),
+        if audience.is_channel {
+            self.registry.post_to_subscribers(conversation, hint)
+        } else {
+            self.registry.post_all(&audience.members, hint)
         }
     }
 

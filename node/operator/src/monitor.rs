@@ -97,9 +97,10 @@ async fn log_quorum(monitor: &Monitor) {
             let checks: &mut u64 = unreachable_checks.entry(*peer).or_default();
             *checks += 1;
             if *checks == CHECKS_BEFORE_LOGGING {
-                match has_stopped(peer) {
-                    true => tracing::info!(peer, "a peer has stopped"),
-                    false => tracing::warn!(peer, "a peer is unreachable"),
+                if has_stopped(peer) {
+                    tracing::info!(peer, "a peer has stopped")
+                } else {
+                    tracing::warn!(peer, "a peer is unreachable")
                 }
             }
         }

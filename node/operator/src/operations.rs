@@ -230,9 +230,12 @@ fn router(state: OperationsState) -> axum::Router {
         axum::middleware::from_fn_with_state(state.clone(), credentials::require_credential);
     routes()
         .into_iter()
-        .fold(axum::Router::new(), |router, (_, path, handler)| match OPEN_PATHS.contains(&path) {
-            true => router.route(path, handler),
-            false => router.route(path, handler.route_layer(auth_layer.clone())),
+        .fold(axum::Router::new(), |router, (_, path, handler)| {
+            if OPEN_PATHS.contains(&path) {
+                router.route(path, handler)
+            } else {
+                router.route(path, handler.route_layer(auth_layer.clone()))
+            }
         })
         .layer(axum::middleware::from_fn(transport::client_listener::with_request_id))
         .with_state(state)

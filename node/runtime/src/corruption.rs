@@ -51,15 +51,16 @@ pub fn describe_possible_log_loss(groups: &BTreeMap<GroupId, BTreeSet<NodeId>>) 
     }
     let awaited: BTreeSet<&NodeId> = groups.values().flatten().collect();
     let awaited: Vec<String> = awaited.iter().map(ToString::to_string).collect();
-    let wait = match awaited.is_empty() {
-        true => "it is catching up with the other voters. A two-node cluster has no other voters: \
+    let wait = if awaited.is_empty() {
+        "it is catching up with the other voters. A two-node cluster has no other voters: \
              stop both nodes and run `synod recover` on the other one"
-            .to_owned(),
-        false => format!(
+            .to_owned()
+    } else {
+        format!(
             "it does not vote there until it hears from a leader or from nodes {}. Start those \
              nodes. If they are gone for good, stop this node and run `synod recover accept-loss`",
             awaited.join(", ")
-        ),
+        )
     };
     Some(format!(
         "journal: the last batch was damaged and has been cut, so {} groups may lack acknowledged \

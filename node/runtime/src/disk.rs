@@ -110,9 +110,10 @@ fn data_dir_of(config: &config::Config) -> DataDir<'_> {
     let may_have_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
     let has_peers = load_peers(path).map_or(may_have_peers, |peers| !peers.is_empty());
     // The marker lives next to the key that identifies this node.
-    let started_marker = Some(match config.is_static_cluster() {
-        true => path.join(STARTED_MARKER),
-        false => path.join("identity").join(STARTED_MARKER),
+    let started_marker = Some(if config.is_static_cluster() {
+        path.join(STARTED_MARKER)
+    } else {
+        path.join("identity").join(STARTED_MARKER)
     });
     let cluster = config.cluster.id.as_str();
     let node = config.node;

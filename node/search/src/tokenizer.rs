@@ -117,9 +117,10 @@ fn fold_message(text: &str) -> String {
 
 /// If `text` has [`OPTIONAL_SPACES`], returns both ways to read it.
 fn both_readings(text: &str) -> Cow<'_, str> {
-    match !text.is_ascii() && text.contains(OPTIONAL_SPACES) {
-        true => format!("{text} {}", text.replace(OPTIONAL_SPACES, " ")).into(),
-        false => text.into(),
+    if !text.is_ascii() && text.contains(OPTIONAL_SPACES) {
+        format!("{text} {}", text.replace(OPTIONAL_SPACES, " ")).into()
+    } else {
+        text.into()
     }
 }
 

@@ -70,12 +70,11 @@ impl FrameBuffer {
 
 /// Rejects a presence watch list with too many users.
 fn check_watch_limit(users: BTreeSet<UserId>) -> Result<BTreeSet<UserId>, Problem> {
-    match users.len() <= WATCHED_MAX {
-        true => Ok(users),
-        false => {
-            let detail = format!("users must have at most {WATCHED_MAX} entries");
-            Err(Problem::new(ProblemCode::InvalidRequest, detail).with_field("users"))
-        }
+    if users.len() <= WATCHED_MAX {
+        Ok(users)
+    } else {
+        let detail = format!("users must have at most {WATCHED_MAX} entries");
+        Err(Problem::new(ProblemCode::InvalidRequest, detail).with_field("users"))
     }
 }
 

@@ -312,9 +312,10 @@ impl Session {
     }
 
     fn reject_token(&mut self, problem: Problem) {
-        let reason = match problem.code.retryable() {
-            true => CloseReason::TryAgainLater,
-            false => CloseReason::Unauthenticated,
+        let reason = if problem.code.retryable() {
+            CloseReason::TryAgainLater
+        } else {
+            CloseReason::Unauthenticated
         };
         self.fail(problem, reason);
     }

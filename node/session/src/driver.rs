@@ -445,9 +445,10 @@ impl Driver {
             let identity = identity.clone();
             // A separate task, because the driver may be blocked in a write.
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-                match is_silent {
-                    true => presence.record_disconnected(&identity).await,
-                    false => presence.record_connected(&identity).await,
+                if is_silent {
+                    presence.record_disconnected(&identity).await
+                } else {
+                    presence.record_connected(&identity).await
                 }
             }));
         });

@@ -80,9 +80,10 @@ impl Query for ReadMessages {
             // Messages have expired since the head was read.
             visible_from = visible_from.max(shard.expired_up_to(self.id)?.next().min(first));
         }
-        let statuses = match self.with_status {
-            true => Box::new(DeliveryStatuses::read(shard, &messages)?),
-            false => Box::default(),
+        let statuses = if self.with_status {
+            Box::new(DeliveryStatuses::read(shard, &messages)?)
+        } else {
+            Box::default()
         };
         Ok(Some(StoredPage { messages, patches, statuses, visible_from, imported }))
     }

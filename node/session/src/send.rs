@@ -313,10 +313,7 @@ impl SendPipeline {
         proposal: &Proposal,
         problem: Problem,
     ) -> Result<(), Problem> {
-        match self.is_stored(proposal, Recency::Linearizable).await? {
-            true => Ok(()),
-            false => Err(problem),
-        }
+        if self.is_stored(proposal, Recency::Linearizable).await? { Ok(()) } else { Err(problem) }
     }
 
     /// Returns whether the conversation has a message or change with the proposal's device and id.

@@ -966,12 +966,11 @@ async fn user_stays_in_the_foreground_until_their_waiting_receipts_are_stored() 
             let confirm = frames::Confirm { tag: seq, conversation, seq, ..Default::default() };
             conn.request(ClientFrame::Confirm(confirm)).await;
         }
-        match disconnects {
-            true => conn.writer.close(transport::CloseReason::Normal).await,
-            false => {
-                conn.request(ClientFrame::SetBackground(frames::SetBackground { background: true }))
-                    .await
-            }
+        if disconnects {
+            conn.writer.close(transport::CloseReason::Normal).await
+        } else {
+            conn.request(ClientFrame::SetBackground(frames::SetBackground { background: true }))
+                .await
         }
         while context.session_registry.is_in_foreground(&bob.user) {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -358,9 +358,10 @@ impl RunningNode {
             presence: context.presence.clone(),
             clock: Arc::clone(&context.clock),
             entropy: Arc::clone(&context.entropy),
-            passwords: match self.config.cheap_passwords {
-                true => PasswordService::cheap(),
-                false => PasswordService::default(),
+            passwords: if self.config.cheap_passwords {
+                PasswordService::cheap()
+            } else {
+                PasswordService::default()
             },
             feed: EventFeed {
                 shards: context.shards.clone(),

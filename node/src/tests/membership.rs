@@ -358,9 +358,10 @@ impl TestCluster {
             let expected = rows(shard.replicas[0].0);
             nodes.iter().all(|node| {
                 let runs = self.views[node].groups().iter().any(|it| it.group == group.0);
-                match shard.replicas.contains(&NodeId(*node)) {
-                    true => runs && rows(*node) == expected,
-                    false => !runs && !self.has_rows(*node, group, shard),
+                if shard.replicas.contains(&NodeId(*node)) {
+                    runs && rows(*node) == expected
+                } else {
+                    !runs && !self.has_rows(*node, group, shard)
                 }
             })
         };

@@ -181,9 +181,10 @@ impl EventFeed {
         let mut feeds = Vec::new();
         let deadline = Instant::now() + SLOW_SHARD_TIMEOUT;
         loop {
-            let next = match enough(&feeds) {
-                true => timeout_at(deadline, pending.next()).await.unwrap_or(None),
-                false => pending.next().await,
+            let next = if enough(&feeds) {
+                timeout_at(deadline, pending.next()).await.unwrap_or(None)
+            } else {
+                pending.next().await
             };
             let Some(confirmed) = next else { break };
             feeds.extend(confirmed?);

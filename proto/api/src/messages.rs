@@ -171,9 +171,10 @@ impl Message {
             receiver_id,
             group_id,
             message_id: message.message_id.as_str().to_owned(),
-            timestamp: match body.client_timestamp.is_empty() {
-                true => server_timestamp.0.clone(),
-                false => body.client_timestamp.clone(),
+            timestamp: if body.client_timestamp.is_empty() {
+                server_timestamp.0.clone()
+            } else {
+                body.client_timestamp.clone()
             },
             server_timestamp,
             attachment: body.attachment,

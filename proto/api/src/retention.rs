@@ -27,9 +27,10 @@ pub struct Retention {
 
 impl From<chat::Retention> for Retention {
     fn from(chat::Retention(seconds): chat::Retention) -> Self {
-        match seconds.is_multiple_of(DAY_SECONDS) {
-            true => Self { days: Some(seconds / DAY_SECONDS), seconds: None },
-            false => Self { days: None, seconds: Some(seconds) },
+        if seconds.is_multiple_of(DAY_SECONDS) {
+            Self { days: Some(seconds / DAY_SECONDS), seconds: None }
+        } else {
+            Self { days: None, seconds: Some(seconds) }
         }
     }
 }

@@ -84,9 +84,10 @@ impl CatchUpThrottle {
             return Duration::ZERO;
         }
         let behind_since = *self.behind_since.get_or_insert(now);
-        match is_urgent || now.duration_since(behind_since) > THROTTLE_DURATION_MAX {
-            true => Duration::ZERO,
-            false => self.delay,
+        if is_urgent || now.duration_since(behind_since) > THROTTLE_DURATION_MAX {
+            Duration::ZERO
+        } else {
+            self.delay
         }
     }
 

@@ -296,9 +296,10 @@ impl ProposalQueue {
         let ReplicaRole::Leader { term } = state.role else {
             return None;
         };
-        let is_ready = match state.in_flight.is_empty() {
-            true => state.is_established_leader() && !state.queued.is_empty(),
-            false => state.next_overlap().is_some_and(|due| due <= Instant::now()),
+        let is_ready = if state.in_flight.is_empty() {
+            state.is_established_leader() && !state.queued.is_empty()
+        } else {
+            state.next_overlap().is_some_and(|due| due <= Instant::now())
         };
         if !is_ready || state.deferred_until.is_some() {
             return None;

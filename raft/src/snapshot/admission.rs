@@ -36,9 +36,8 @@ impl SnapshotAdmission {
     pub(crate) fn admit(&self, group: GroupId, chunks: ChunkStream) -> ChunkStream {
         let acquirer = self.clone();
         let renewer = self.clone();
-        let renewing = chunks.inspect_ok(move |chunk| match codec::is_end_chunk(chunk) {
-            true => renewer.release(group),
-            false => renewer.renew(group),
+        let renewing = chunks.inspect_ok(move |chunk| {
+            if codec::is_end_chunk(chunk) { renewer.release(group) } else { renewer.renew(group) }
         });
         let admitted = async move { acquirer.acquire(group).await.map(|()| renewing) };
         stream::once(admitted).try_flatten().boxed()

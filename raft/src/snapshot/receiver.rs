@@ -34,9 +34,12 @@ pub(crate) type ChunkStream = BoxStream<'static, Result<Bytes, NetworkError>>;
 /// Makes `chunks` fail once disk space is low. A staged snapshot takes two to three times its size
 /// until it is compacted, and it is fatal if the tables run out of space.
 pub(crate) fn abort_on_low_disk(journal: store::Journal, chunks: ChunkStream) -> ChunkStream {
-    let checked = chunks.map(move |chunk| match journal.is_disk_low() {
-        true => Err(NetworkError::Refused(REFUSAL_LOW_DISK.to_owned())),
-        false => chunk,
+    let checked = chunks.map(move |chunk| {
+        if journal.is_disk_low() {
+            Err(NetworkError::Refused(REFUSAL_LOW_DISK.to_owned()))
+        } else {
+            chunk
+        }
     });
     checked.boxed()
 }

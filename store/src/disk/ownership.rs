@@ -32,9 +32,10 @@ pub fn run_and_restore_ownership<T, E: From<StoreError>>(
 fn chown_to_dir_owner(dir: &Path) -> io::Result<()> {
     let dir = File::open(dir)?;
     let owner = fstat(&dir)?;
-    match Uid::from_raw(owner.st_uid).is_root() {
-        true => Ok(()),
-        false => chown_recursively(dir.as_fd(), &owner),
+    if Uid::from_raw(owner.st_uid).is_root() {
+        Ok(())
+    } else {
+        chown_recursively(dir.as_fd(), &owner)
     }
 }
 

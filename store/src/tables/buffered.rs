@@ -847,9 +847,10 @@ mod tests {
         fn flush(&self) -> Result<(), StoreError> {
             let failed = self.fails.swap(false, std::sync::atomic::Ordering::AcqRel);
             self.flushed.send(()).expect("the test listens");
-            match failed {
-                true => Err(StoreError::io("the tables", std::io::Error::other("a bad block"))),
-                false => Ok(()),
+            if failed {
+                Err(StoreError::io("the tables", std::io::Error::other("a bad block")))
+            } else {
+                Ok(())
             }
         }
 

@@ -167,10 +167,7 @@ fn find_files(dir: &std::path::Path, prefix: &str) -> Vec<std::path::PathBuf> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let paths = entries.flatten().map(|entry| entry.path());
     paths
-        .flat_map(|path| match path.is_dir() {
-            true => find_files(&path, prefix),
-            false => vec![path],
-        })
+        .flat_map(|path| if path.is_dir() { find_files(&path, prefix) } else { vec![path] })
         .filter(|path| path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(prefix)))
         .collect()
 }

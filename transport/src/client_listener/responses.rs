@@ -41,12 +41,12 @@ pub(super) fn charge_response(
     let length = length.and_then(|length| usize::try_from(length).ok());
     let bytes = length.unwrap_or(BODY_CHUNK_BYTES_MAX);
     let mut reservation = request.memory.reservation();
-    let refusal = match method.is_safe() {
-        _ if bytes <= WRITE_CHUNK_BYTES => None,
-        true => (!reservation.try_resize(bytes)).then_some(ProblemCode::Overloaded),
-        false => {
-            (!reservation.try_resize_with_headroom(bytes)).then_some(ProblemCode::UnknownOutcome)
-        }
+    let refusal = if bytes <= WRITE_CHUNK_BYTES {
+        None
+    } else if method.is_safe() {
+        (!reservation.try_resize(bytes)).then_some(ProblemCode::Overloaded)
+    } else {
+        (!reservation.try_resize_with_headroom(bytes)).then_some(ProblemCode::UnknownOutcome)
     };
     if let Some(code) = refusal {
         let detail = "too many large responses are waiting to be read; read them and retry";

@@ -125,9 +125,10 @@ impl WebSocketSlot {
             count_refusal("address");
             return None;
         }
-        let own_permit = match connection.has_websocket.swap(true, Ordering::Relaxed) {
-            true => Some(state.admit(client.ip())?),
-            false => None,
+        let own_permit = if connection.has_websocket.swap(true, Ordering::Relaxed) {
+            Some(state.admit(client.ip())?)
+        } else {
+            None
         };
         Some(Self { connection, own_permit })
     }

@@ -182,10 +182,11 @@ impl FailureDetector {
         }
         let node = peer.node;
         tracing::info!(peer = node, alive, "peer liveness changed");
-        match alive {
+        if alive {
+            peer.liveness.redial_all()
+        } else {
             // Disconnect before sending the event, so that subscribers see calls fail immediately.
-            false => peer.disconnect(),
-            true => peer.liveness.redial_all(),
+            peer.disconnect()
         }
         // The send fails only if there are no subscribers.
         let _ = self.events.send(LivenessEvent { node, alive });

@@ -424,10 +424,11 @@ fn validate_config(config: &Config) -> Result<(), Error> {
 }
 
 fn check_identity(identity: &PeerIdentity, node: u64, cluster: &str) -> Result<(), Error> {
-    match identity.belongs_to(node, cluster) {
-        true => Ok(()),
-        false => Err(Error::Identity(format!(
+    if identity.belongs_to(node, cluster) {
+        Ok(())
+    } else {
+        Err(Error::Identity(format!(
             "the certificate does not belong to node {node} in cluster {cluster}"
-        ))),
+        )))
     }
 }

@@ -87,9 +87,10 @@ async fn shutdown_is_not_reported_by_try_next_or_after_ignore_stop() {
             .boxed()
         });
         let (handle, ca) = serve(on_connection, Limits::default(), &stop).await;
-        let mut conn = match websocket {
-            true => dial::websocket(&ca, handle.address(), Encoding::Text, None).await.unwrap(),
-            false => dial::quic(&ca, handle.address()).await.unwrap(),
+        let mut conn = if websocket {
+            dial::websocket(&ca, handle.address(), Encoding::Text, None).await.unwrap()
+        } else {
+            dial::quic(&ca, handle.address()).await.unwrap()
         };
         conn.writer.send(&mut frames(["hello"])).await.unwrap();
         let results = wait_for("the reader's results", results.recv()).await.unwrap();

@@ -165,9 +165,10 @@ async fn assert_vanished_peer_times_out(is_browser: bool) {
     let client = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let conn = runtime.block_on(async {
-            let mut conn = match is_browser {
-                true => dial::web_transport(&tls, address, &hashes).await.unwrap(),
-                false => dial::quic(&tls, address).await.unwrap(),
+            let mut conn = if is_browser {
+                dial::web_transport(&tls, address, &hashes).await.unwrap()
+            } else {
+                dial::quic(&tls, address).await.unwrap()
             };
             conn.writer.send(&mut frames(["hello"])).await.unwrap();
             conn.reader.next().await.unwrap().unwrap();

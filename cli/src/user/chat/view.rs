@@ -146,10 +146,12 @@ fn header(ui: &UiState) -> Vec<Span> {
         }
         Pane::List(_) => ("conversations", "", String::new()),
         Pane::Chat(chat_pane) => {
-            let encryption_label = match chat_pane.is_encrypted {
-                true if chat_pane.verification.is_verified => "   encrypted and verified",
-                true => "   encrypted",
-                false => "",
+            let encryption_label = if !chat_pane.is_encrypted {
+                ""
+            } else if chat_pane.verification.is_verified {
+                "   encrypted and verified"
+            } else {
+                "   encrypted"
             };
             (chat_pane.id.as_str(), encryption_label, presence_text(ui, chat_pane))
         }
@@ -195,9 +197,10 @@ fn footer(ui: &UiState) -> Vec<Span> {
     }
     let shown = ui.new_messages.iter().take(FOOTER_CONVERSATIONS_MAX);
     let shown: Vec<String> = shown.map(|(name, count)| format!("{name} ({count})")).collect();
-    match shown.is_empty() {
-        true => spans.push((TextStyle::Faint, "/help".to_owned())),
-        false => spans.push((TextStyle::Good, format!("unread: {}", shown.join(", ")))),
+    if shown.is_empty() {
+        spans.push((TextStyle::Faint, "/help".to_owned()))
+    } else {
+        spans.push((TextStyle::Good, format!("unread: {}", shown.join(", "))))
     }
     if let Some(total) = ui.unread_total.and_then(list::total_text) {
         spans.push((TextStyle::Good, format!("   {total}")));
@@ -209,9 +212,10 @@ fn footer(ui: &UiState) -> Vec<Span> {
 fn list_rows(ui: &UiState, list_pane: &ListPane, height: usize) -> Vec<Vec<Span>> {
     let ListPane { rows: list::ListRows { summaries, has_more, is_local }, first } = list_pane;
     if summaries.is_empty() && !has_more && height > 0 {
-        let hint = match is_local {
-            true => "waiting for the cluster: type a name to open a conversation",
-            false => "no conversations yet: type a user's name to start one",
+        let hint = if *is_local {
+            "waiting for the cluster: type a name to open a conversation"
+        } else {
+            "no conversations yet: type a user's name to start one"
         };
         return vec![vec![(TextStyle::Faint, hint.to_owned())]];
     }

@@ -145,9 +145,10 @@ fn signing_the_device_out_or_unverifying_resumes_sending_in_a_large_group() {
         world.enqueue(anna, "waits");
         world.settle();
         assert!(world.texts(ben).is_empty());
-        match sign_out {
-            true => world.sign_out(tablet),
-            false => world.change_trust(anna, |trust| trust.unverify(&user("ben"), 1)),
+        if sign_out {
+            world.sign_out(tablet)
+        } else {
+            world.change_trust(anna, |trust| trust.unverify(&user("ben"), 1))
         }
         world.settle();
         assert_eq!(world.texts(ben), ["waits"], "sign_out: {sign_out}");

@@ -369,9 +369,10 @@ impl ConnectionSet {
     /// is in the cluster, because they may be reachable where the others are not.
     fn rebuild_dial_order(&mut self) {
         let prefer_configured = self.advertised.iter().any(|node| self.configured.contains(node));
-        let (next, last) = match prefer_configured {
-            true => (&self.configured, &self.advertised),
-            false => (&self.advertised, &self.configured),
+        let (next, last) = if prefer_configured {
+            (&self.configured, &self.advertised)
+        } else {
+            (&self.advertised, &self.configured)
         };
         self.nodes = deduplicate(self.redirects.iter().chain(next).chain(last).copied());
     }

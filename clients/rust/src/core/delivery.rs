@@ -221,9 +221,10 @@ impl DeliveryTracker {
         let state = self.conversations.entry(conversation).or_default();
         let latest = (state.status.0.max(status.delivered), state.status.1.max(status.read));
         let ranges = status.unreadable.iter().map(|range| (Seq(range.first), Seq(range.last)));
-        let unreadable = match status.read < state.status.1 {
-            true => state.unreadable.clone(),
-            false => UnreadableRanges::covering(ranges),
+        let unreadable = if status.read < state.status.1 {
+            state.unreadable.clone()
+        } else {
+            UnreadableRanges::covering(ranges)
         };
         if latest != state.status || unreadable != state.unreadable {
             state.status = latest;
@@ -251,9 +252,10 @@ impl DeliveryTracker {
                 gap.state = FetchState::InFlight;
                 gap.attempts += 1;
                 let id = Bytes::copy_from_slice(conversation.as_bytes());
-                let (consistency, at_least) = match gap.to_end {
-                    true => (Consistency::Linearizable, 0),
-                    false => (Consistency::AtLeast, gap.target),
+                let (consistency, at_least) = if gap.to_end {
+                    (Consistency::Linearizable, 0)
+                } else {
+                    (Consistency::AtLeast, gap.target)
                 };
                 let request = frames::ReadHistory {
                     tag: 0,
@@ -304,14 +306,13 @@ impl DeliveryTracker {
         }
         state.advance(incoming);
         if gap.to_end || state.received.is_none_or(|received| received < gap.target) {
-            gap.state = match state.received > before {
-                true => FetchState::Ready,
-                false => {
-                    // No progress: this node is behind the one that delivered the later message.
-                    let retry_after_ms = page.problem.map_or(0, |problem| problem.retry_after_ms);
-                    let delay = jitter.backoff(gap.attempts, Duration::from_millis(retry_after_ms));
-                    FetchState::Backoff(now + delay)
-                }
+            gap.state = if state.received > before {
+                FetchState::Ready
+            } else {
+                // No progress: this node is behind the one that delivered the later message.
+                let retry_after_ms = page.problem.map_or(0, |problem| problem.retry_after_ms);
+                let delay = jitter.backoff(gap.attempts, Duration::from_millis(retry_after_ms));
+                FetchState::Backoff(now + delay)
             };
             state.gap = Some(gap);
         }
@@ -357,9 +358,10 @@ impl DeliveryTracker {
     fn update_gap_index(&mut self, conversation: ConversationId) {
         let has_gap =
             self.conversations.get(&conversation).is_some_and(|state| state.gap.is_some());
-        match has_gap {
-            true => self.gaps.insert(conversation),
-            false => self.gaps.remove(&conversation),
+        if has_gap {
+            self.gaps.insert(conversation)
+        } else {
+            self.gaps.remove(&conversation)
         };
     }
 }

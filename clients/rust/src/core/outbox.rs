@@ -229,9 +229,10 @@ impl Outbox {
             return None;
         }
         let code = problem.known_code();
-        match problem.unknown {
-            true => send.lost_at = Some(now),
-            false => send.unresolved -= 1,
+        if problem.unknown {
+            send.lost_at = Some(now)
+        } else {
+            send.unresolved -= 1
         }
         let retry_after = Duration::from_millis(problem.retry_after_ms);
         let numbered = send.request.order.is_some();

@@ -106,10 +106,13 @@ impl Core {
 
     /// Starts checking the stored history, after a connection could not be resumed.
     pub(super) fn start_history_check(&mut self) {
-        match self.history_check.start() {
-            true if self.persistence.enabled => self.actions.push_back(Action::ReadHeads),
-            true => self.history_check.compare_received(),
-            false => {}
+        if !self.history_check.start() {
+            return;
+        }
+        if self.persistence.enabled {
+            self.actions.push_back(Action::ReadHeads);
+        } else {
+            self.history_check.compare_received();
         }
     }
 

@@ -59,10 +59,8 @@ pub(super) fn overload_delay(response: &Response) -> Option<Duration> {
 
 fn parse_problem(response: &Response) -> Problem {
     let document: ProblemBody = proto::json::from_slice(&response.body).unwrap_or_default();
-    let code = match document.code.is_empty() {
-        true => format!("http_{}", response.status),
-        false => document.code,
-    };
+    let code =
+        if document.code.is_empty() { format!("http_{}", response.status) } else { document.code };
     let detail = [document.detail, document.title].into_iter().find(|text| !text.is_empty());
     Problem {
         unknown: code == proto::ProblemCode::UnknownOutcome.as_str(),

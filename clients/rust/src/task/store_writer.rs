@@ -159,10 +159,7 @@ impl StoreWriter {
             let writes = durable || !records.is_empty();
             let mode = if durable { CommitMode::Durable } else { CommitMode::Buffered };
             let work = move |store: &mut dyn Store| {
-                let written = match writes {
-                    true => store.commit(&records, mode),
-                    false => Ok(Vec::new()),
-                };
+                let written = if writes { store.commit(&records, mode) } else { Ok(Vec::new()) };
                 queries.into_iter().for_each(|query| query.0(store));
                 written
             };

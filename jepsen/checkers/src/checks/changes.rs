@@ -167,9 +167,10 @@ impl ReplicaChanges {
             let deleted =
                 last.get(&change.seq).is_some_and(|last| last.kind == ChangeKind::Deleted);
             findings.check(deleted == (change.hash == 0), || {
-                let description = match deleted {
-                    true => "unerased: an edit of a deleted message still has its text",
-                    false => "lost-text: an edit has no text although its message was not deleted",
+                let description = if deleted {
+                    "unerased: an edit of a deleted message still has its text"
+                } else {
+                    "lost-text: an edit has no text although its message was not deleted"
                 };
                 Violation::new(description, [change.op]).in_conversation(conv, [change.seq])
             });
@@ -179,9 +180,10 @@ impl ReplicaChanges {
             let deleted = last.kind == ChangeKind::Deleted;
             let expected = if deleted { 0 } else { last.hash };
             findings.check(*hash == expected, || {
-                let description = match deleted {
-                    true => "unerased: a deleted message still has content",
-                    false => "undone-edit: a message does not have the text of its last edit",
+                let description = if deleted {
+                    "unerased: a deleted message still has content"
+                } else {
+                    "undone-edit: a message does not have the text of its last edit"
                 };
                 Violation::new(description, [last.op, *op]).in_conversation(conv, [*seq])
             });

@@ -32,13 +32,10 @@ impl Checker for FeedChecker {
                 OpValue::FeedMessage { conv, seq } => {
                     let last = seen.entry(conv.0).or_default();
                     findings.check(seq == *last + 1, || {
-                        let description = match seq > *last {
-                            true => {
-                                "feed-skip: the feed has a message before the one that precedes it"
-                            }
-                            false => {
-                                "feed-repeat: the feed has a message again, or after a later one"
-                            }
+                        let description = if seq > *last {
+                            "feed-skip: the feed has a message before the one that precedes it"
+                        } else {
+                            "feed-repeat: the feed has a message again, or after a later one"
                         };
                         Violation::new(description, [op.index]).in_conversation(conv, [*last, seq])
                     });

@@ -38,9 +38,10 @@ impl Fault for BlockedPort {
         if !others.any(|other| probe.considers_alive(other, victim) == Some(false)) {
             return Err(format!("n{victim} is not yet considered dead"));
         }
-        match probe.is_ready(victim) {
-            true => Err(format!("n{victim} is still ready")),
-            false => Ok(format!("n{victim} is considered dead, and is not ready")),
+        if probe.is_ready(victim) {
+            Err(format!("n{victim} is still ready"))
+        } else {
+            Ok(format!("n{victim} is considered dead, and is not ready"))
         }
     }
 

@@ -162,9 +162,10 @@ impl Fault for OperatorFault {
             OperatorAction::MoveVoters => {
                 let voter_shards =
                     self.current_voter_shards(cluster).map_err(|error| error.to_string())?;
-                match voter_shards.len() < self.voter_shards.len() {
-                    true => Ok(format!("n{} is now a voter in shards {voter_shards:?}", self.node)),
-                    false => Err(format!("n{} is still a voter in all its shards", self.node)),
+                if voter_shards.len() < self.voter_shards.len() {
+                    Ok(format!("n{} is now a voter in shards {voter_shards:?}", self.node))
+                } else {
+                    Err(format!("n{} is still a voter in all its shards", self.node))
                 }
             }
         }

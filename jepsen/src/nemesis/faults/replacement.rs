@@ -72,10 +72,13 @@ impl Fault for ReplacementFault {
                 }
                 _ => Err(format!("no new node has joined as n{node} yet")),
             },
-            Departure::Decommissioned => match cluster.is_known(id, node) {
-                false => Ok(format!("node {id} has been removed")),
-                true => Err(format!("node {id} is still a member")),
-            },
+            Departure::Decommissioned => {
+                if cluster.is_known(id, node) {
+                    Err(format!("node {id} is still a member"))
+                } else {
+                    Ok(format!("node {id} has been removed"))
+                }
+            }
         }
     }
 
@@ -87,9 +90,10 @@ impl Fault for ReplacementFault {
                 // Cancel the decommission if it has not finished. It may finish at any moment, so
                 // check again afterwards.
                 let undo = ["node", "decommission", &id.to_string(), "--undo"];
-                let undone = match cluster.is_known(id, node) {
-                    true => cluster.admin(&undo).map(drop),
-                    false => Ok(()),
+                let undone = if cluster.is_known(id, node) {
+                    cluster.admin(&undo).map(drop)
+                } else {
+                    Ok(())
                 };
                 if cluster.is_known(id, node) {
                     undone?;

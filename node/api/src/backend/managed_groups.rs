@@ -140,9 +140,10 @@ fn parse_permissions(names: &[PermissionName]) -> Result<Permissions, Problem> {
 fn parse_tags(texts: &[String]) -> Result<BTreeSet<Tag>, Problem> {
     let tags: BTreeSet<Tag> =
         texts.iter().map(|text| parse_tag("tags", text)).collect::<Result<_, _>>()?;
-    match tags.len() <= TAGS_MAX {
-        true => Ok(tags),
-        false => Err(invalid_field("tags", format!("must have at most {TAGS_MAX} entries"))),
+    if tags.len() <= TAGS_MAX {
+        Ok(tags)
+    } else {
+        Err(invalid_field("tags", format!("must have at most {TAGS_MAX} entries")))
     }
 }
 

@@ -172,9 +172,10 @@ fn parse_number(id: &str) -> Result<u64, Problem> {
 }
 
 fn check_length(field: &str, text: &str, limit: usize) -> Result<(), Problem> {
-    match text.len() > limit {
-        true => Err(invalid_field(field, format!("must be at most {limit} bytes"))),
-        false => Ok(()),
+    if text.len() > limit {
+        Err(invalid_field(field, format!("must be at most {limit} bytes")))
+    } else {
+        Ok(())
     }
 }
 

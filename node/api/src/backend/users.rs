@@ -457,9 +457,10 @@ pub(crate) async fn unsuspend(
 /// Normalises the display name in `field` and checks its length.
 pub(super) fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
     let name = display_name::normalize(name);
-    match name.len() <= NAME_BYTES_MAX {
-        true => Ok(name),
-        false => Err(invalid_field(field, format!("must be at most {NAME_BYTES_MAX} bytes"))),
+    if name.len() <= NAME_BYTES_MAX {
+        Ok(name)
+    } else {
+        Err(invalid_field(field, format!("must be at most {NAME_BYTES_MAX} bytes")))
     }
 }
 

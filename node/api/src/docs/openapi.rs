@@ -219,10 +219,12 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &mut Value
         operation["security"] = json!([]);
     } else {
         let scopes = route.scopes.unwrap_or(&[ApiScope::Messages]);
-        operation["security"] = match route.is_admin() {
-            true => json!([{ "apiKey": scopes }, { "operator": [] }]),
-            false if route.needs_session => json!([{ "bearer": [] }]),
-            false => json!([{ "bearer": [] }, { "apiKey": scopes, "actAs": [] }]),
+        operation["security"] = if route.is_admin() {
+            json!([{ "apiKey": scopes }, { "operator": [] }])
+        } else if route.needs_session {
+            json!([{ "bearer": [] }])
+        } else {
+            json!([{ "bearer": [] }, { "apiKey": scopes, "actAs": [] }])
         };
     }
     if let Some(body) = operation.get_mut("requestBody") {

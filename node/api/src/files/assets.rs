@@ -288,9 +288,10 @@ pub(crate) async fn delete(
     PathParam(id): PathParam,
 ) -> Result<StatusCode, ApiError> {
     let not_found = || Problem::new(ProblemCode::NotFound, "no such asset");
-    match state.assets.delete(&caller.user, id.parse().map_err(|_| not_found())?).await? {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(not_found().into()),
+    if state.assets.delete(&caller.user, id.parse().map_err(|_| not_found())?).await? {
+        Ok(StatusCode::NO_CONTENT)
+    } else {
+        Err(not_found().into())
     }
 }
 

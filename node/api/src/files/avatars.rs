@@ -132,9 +132,10 @@ pub(super) fn respond_with_image(
     };
     // The same bytes as in `avatar_version`.
     let etag = strong_etag(&avatar_digest(&image).0[..16]);
-    let mut response = match is_not_modified(request_headers, &etag) {
-        true => StatusCode::NOT_MODIFIED.into_response(),
-        false => ([(header::CONTENT_TYPE, media_type)], image).into_response(),
+    let mut response = if is_not_modified(request_headers, &etag) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        ([(header::CONTENT_TYPE, media_type)], image).into_response()
     };
     response.headers_mut().typed_insert(etag);
     set_user_content_headers(response.headers_mut());

@@ -135,9 +135,10 @@ async fn create_upload(
     let body = AppendBody::read(state, &owner, headers, body).await?;
     let (id, initial) = state.assets.create_upload(&incoming).await?;
     let upload_id = UploadId { node: state.node, id };
-    let progress = match has_data || size == 0 {
-        true => append_body(state, &owner, upload_id, 0, body).await?,
-        false => initial,
+    let progress = if has_data || size == 0 {
+        append_body(state, &owner, upload_id, 0, body).await?
+    } else {
+        initial
     };
     let mut response = StatusCode::CREATED.into_response();
     let location = format!("/v1/uploads/{}-{id}", upload_id.node);

@@ -134,9 +134,10 @@ impl ApiState {
             // The adder may have made the user an owner, and even the last one, who cannot simply leave a
             // channel.
             workers::cleanup::hand_over(&self.shards, id, user).await?;
-            let command = match is_channel {
-                true => Command::Cleanup(CleanupCommand::LeaveChannel { user: user.clone() }),
-                false => Command::RemoveMember { by: user.clone(), member: user.clone() },
+            let command = if is_channel {
+                Command::Cleanup(CleanupCommand::LeaveChannel { user: user.clone() })
+            } else {
+                Command::RemoveMember { by: user.clone(), member: user.clone() }
             };
             self.propose_to_conversation(id, &command).await
         };

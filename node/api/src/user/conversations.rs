@@ -172,9 +172,8 @@ fn parse_name_search(query: &str) -> Result<Box<NameMatcher>, Problem> {
         return Err(invalid_field("q", format!("must have at most {NAME_BYTES_MAX} bytes")));
     }
     let (words, text) = (search::name_prefixes(query), query.trim().to_owned());
-    Ok(Box::new(move |name| match words.is_empty() {
-        true => name.contains(&text),
-        false => search::name_matches(name, &words),
+    Ok(Box::new(move |name| {
+        if words.is_empty() { name.contains(&text) } else { search::name_matches(name, &words) }
     }))
 }
 
@@ -302,9 +301,10 @@ fn list_entry(
             (api::ConversationKind::Direct, Some(peer.into()), None, None)
         }
         ConversationKind::Group { group, name, .. } => {
-            let kind = match head.is_channel() {
-                true => api::ConversationKind::Channel,
-                false => api::ConversationKind::Group,
+            let kind = if head.is_channel() {
+                api::ConversationKind::Channel
+            } else {
+                api::ConversationKind::Group
             };
             (kind, None, Some(group.into()), Some(name.clone()))
         }

@@ -509,9 +509,10 @@ impl ApiState {
         names: &[scalars::Name],
         is_channel: bool,
     ) -> Result<BTreeSet<UserId>, Problem> {
-        let (limit, subject) = match is_channel {
-            true => (CHANNEL_BATCH_MAX, "one request can add"),
-            false => (MEMBERS_MAX, "a group can have"),
+        let (limit, subject) = if is_channel {
+            (CHANNEL_BATCH_MAX, "one request can add")
+        } else {
+            (MEMBERS_MAX, "a group can have")
         };
         if names.len() > limit {
             let detail = format!("{subject} at most {limit} members");

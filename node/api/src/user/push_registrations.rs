@@ -260,12 +260,10 @@ impl ApiState {
 fn parse_device_token(body: &JsonObject) -> Result<String, Problem> {
     let DeviceTokenTarget { token } = body.parse()?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_:.".contains(&byte);
-    match !token.is_empty() && token.bytes().all(is_allowed) {
-        true => Ok(token),
-        false => Err(invalid_field(
-            "token",
-            "must consist of letters, digits and the characters - _ : .",
-        )),
+    if !token.is_empty() && token.bytes().all(is_allowed) {
+        Ok(token)
+    } else {
+        Err(invalid_field("token", "must consist of letters, digits and the characters - _ : ."))
     }
 }
 

@@ -110,8 +110,9 @@ fn parse_retention(request: SetRetentionRequest) -> Result<Option<Retention>, Pr
         (_, Some(Some(seconds))) => ("seconds", RETENTION_SECONDS_MAX, seconds, 1),
         (Some(None), _) | (_, Some(None)) => return Ok(None),
     };
-    match (1..=max).contains(&count) {
-        true => Ok(Some(Retention(count * unit))),
-        false => Err(invalid_field(field, format!("must be from 1 to {max}, or null"))),
+    if (1..=max).contains(&count) {
+        Ok(Some(Retention(count * unit)))
+    } else {
+        Err(invalid_field(field, format!("must be from 1 to {max}, or null")))
     }
 }

@@ -95,9 +95,10 @@ struct Jwk {
 /// If the text is malformed, or has no usable key or more than [`KEYS_MAX`].
 pub(super) fn parse(text: &str, rsa: Option<RsaAlgorithm>) -> Result<Vec<IssuerKey>, String> {
     let rsa = rsa_algorithms(rsa);
-    let keys = match text.trim_start().starts_with('{') {
-        true => parse_jwks(text, rsa)?,
-        false => parse_pem(text, rsa)?,
+    let keys = if text.trim_start().starts_with('{') {
+        parse_jwks(text, rsa)?
+    } else {
+        parse_pem(text, rsa)?
     };
     match keys.len() {
         0 => Err("contains no RSA, P-256, P-384 or Ed25519 public key".to_owned()),

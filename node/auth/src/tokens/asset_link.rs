@@ -57,9 +57,6 @@ impl TokenService {
     pub fn verify_asset_link(&self, now: Timestamp, token: &str) -> Result<LinkClaims, TokenError> {
         let fields = self.verify_url_token(DOMAIN, token)?;
         let claims = LinkClaims::parse(&fields).ok_or(TokenError::Malformed)?;
-        match now < claims.expires_at() {
-            true => Ok(claims),
-            false => Err(TokenError::Expired),
-        }
+        if now < claims.expires_at() { Ok(claims) } else { Err(TokenError::Expired) }
     }
 }

@@ -64,9 +64,6 @@ impl TokenService {
     pub fn verify_invitation(&self, now: Timestamp, token: &str) -> Result<Invitation, TokenError> {
         let fields = self.verify_url_token(DOMAIN, token)?;
         let invitation = Invitation::parse(&fields).ok_or(TokenError::Malformed)?;
-        match now < invitation.expires_at {
-            true => Ok(invitation),
-            false => Err(TokenError::Expired),
-        }
+        if now < invitation.expires_at { Ok(invitation) } else { Err(TokenError::Expired) }
     }
 }

@@ -42,9 +42,10 @@ impl TokenService {
         let (id, fields) = payload.split_once(' ').ok_or(TokenError::Malformed)?;
         let keys = self.keys.current();
         let key = keys.verifying_key(id)?;
-        match jwt::verify(signature, &format!("{domain}{payload}"), key) {
-            true => Ok(fields.to_owned()),
-            false => Err(TokenError::BadSignature),
+        if jwt::verify(signature, &format!("{domain}{payload}"), key) {
+            Ok(fields.to_owned())
+        } else {
+            Err(TokenError::BadSignature)
         }
     }
 }

@@ -62,9 +62,10 @@ impl BackupService {
         let mirror = self.0.deps.config.backup.copy_to.clone();
         let only_mirrored = request.only_mirrored;
         blocking(move || {
-            let until_ms = match only_mirrored {
-                true => mirrored_until_ms(&marker, mirror.as_deref()),
-                false => u64::MAX,
+            let until_ms = if only_mirrored {
+                mirrored_until_ms(&marker, mirror.as_deref())
+            } else {
+                u64::MAX
             };
             superseding_times(&repo, &cluster, until_ms)
         })

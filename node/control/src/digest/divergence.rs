@@ -83,9 +83,10 @@ impl Divergence {
     /// Returns the replicas that disagree with the majority and so should not lead. Empty if there
     /// is no majority.
     pub(super) fn minority(&self) -> BTreeSet<NodeId> {
-        match self.differing.len() < self.digests.len() {
-            true => self.differing.clone(),
-            false => BTreeSet::new(),
+        if self.differing.len() < self.digests.len() {
+            self.differing.clone()
+        } else {
+            BTreeSet::new()
         }
     }
 

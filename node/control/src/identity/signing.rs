@@ -95,9 +95,10 @@ fn read_key(config: &Config) -> Result<Vec<u8>, IdentityError> {
 /// Returns the path of the key that identifies this node. Read access to it is enough to
 /// impersonate the node.
 pub fn key_file(config: &Config) -> PathBuf {
-    match config.is_static_cluster() {
-        true => config.data.join("disk.key"),
-        false => config.tls.peer_key.clone(),
+    if config.is_static_cluster() {
+        config.data.join("disk.key")
+    } else {
+        config.tls.peer_key.clone()
     }
 }
 

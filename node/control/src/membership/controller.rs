@@ -182,9 +182,10 @@ impl UnreachableNodes {
         self.0.retain(|node, _| config.nodes.contains_key(node) && !is_reachable(*node));
         let mut commands = Vec::new();
         for (id, node) in &config.nodes {
-            let unreachable_for = match is_reachable(*id) {
-                true => Duration::ZERO,
-                false => now.duration_since(*self.0.entry(*id).or_insert(now)),
+            let unreachable_for = if is_reachable(*id) {
+                Duration::ZERO
+            } else {
+                now.duration_since(*self.0.entry(*id).or_insert(now))
             };
             if let Some(state) =
                 next_state(node.state, unreachable_for, config.settings.repair_after)

@@ -325,9 +325,10 @@ impl GroupFacts<'_> {
         let stalled: Vec<NodeId> = stalled.filter(|node| !self.full_disks.contains(node)).collect();
         let first = *stalled.first()?;
         let working = self.voters.intersection(&self.reachable).count() - stalled.len();
-        let (verdict, effect) = match working * 2 > self.voters.len() {
-            true => (Verdict::ReplicaLagging, "the group has less redundancy"),
-            false => (Verdict::NoQuorum, "the group cannot commit"),
+        let (verdict, effect) = if working * 2 > self.voters.len() {
+            (Verdict::ReplicaLagging, "the group has less redundancy")
+        } else {
+            (Verdict::NoQuorum, "the group cannot commit")
         };
         let nodes = name_nodes(&stalled);
         let details = vec![format!("no new entry is stored on {nodes}, so {effect}")];

@@ -189,9 +189,10 @@ fn narrow(audience: &Audience, users: &BTreeSet<UserId>) -> Option<Audience> {
 fn members_among(audience: &Audience, users: &BTreeSet<UserId>) -> BTreeMap<UserId, Member> {
     let owned = |(user, member): (&UserId, &Member)| (user.clone(), *member);
     let members = &audience.members;
-    match members.len() <= users.len() {
-        true => members.iter().filter(|(user, _)| users.contains(*user)).map(owned).collect(),
-        false => users.iter().filter_map(|user| members.get_key_value(user)).map(owned).collect(),
+    if members.len() <= users.len() {
+        members.iter().filter(|(user, _)| users.contains(*user)).map(owned).collect()
+    } else {
+        users.iter().filter_map(|user| members.get_key_value(user)).map(owned).collect()
     }
 }
 

@@ -316,9 +316,10 @@ mod tests {
     fn token_from_before_a_split_falls_back_only_in_the_new_shard() {
         let alice = user("alice");
         let half = chat::SLOTS / 2;
-        let (kept, moved) = match alice.slot() < half {
-            true => (0..half, half..chat::SLOTS),
-            false => (half..chat::SLOTS, 0..half),
+        let (kept, moved) = if alice.slot() < half {
+            (0..half, half..chat::SLOTS)
+        } else {
+            (half..chat::SLOTS, 0..half)
         };
         let in_moved = (0..40).map(id).find(|id| moved.contains(&id.slot())).expect("there is one");
         let recent = RecentChanges::default();

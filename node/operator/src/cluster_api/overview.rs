@@ -159,9 +159,10 @@ fn describe_node(
         state: node.state.into(),
         alive: is_local || admin.peers.is_alive(id.0),
         silent_seconds: admin.peers.silent_seconds(id.0),
-        slow_disk: match is_local {
-            true => admin.raft.health().slow_disk,
-            false => admin.peers.health(id.0).disk_slow,
+        slow_disk: if is_local {
+            admin.raft.health().slow_disk
+        } else {
+            admin.peers.health(id.0).disk_slow
         },
         client: node.addresses.client.clone(),
         peer: node.addresses.peer.clone(),

@@ -283,18 +283,14 @@ pub(super) async fn change_shard(
         config = admin.execute_or_simulate(&operator_name, &config, &freeze, dry_run).await?;
     }
     if let Some(leader) = request.leader.map(NodeId) {
-        config = match dry_run {
-            true => Arc::new(outcomes::simulate(
-                &config,
-                &prefer_leader_command(&config, group, leader)?,
-            )?),
-            false => {
-                admin
-                    .execute_on_latest(&operator_name, |latest| {
-                        prefer_leader_command(latest, group, leader)
-                    })
-                    .await?
-            }
+        config = if dry_run {
+            Arc::new(outcomes::simulate(&config, &prefer_leader_command(&config, group, leader)?)?)
+        } else {
+            admin
+                .execute_on_latest(&operator_name, |latest| {
+                    prefer_leader_command(latest, group, leader)
+                })
+                .await?
         };
     }
     let shard = describe_group(&admin, &config, group).await;

@@ -128,9 +128,10 @@ async fn survey_nodes(
     admin: &AdminState,
     config: &ClusterConfig,
 ) -> Result<BTreeMap<NodeId, Survey>, Problem> {
-    let ask = async |node: NodeId| match node.0 == admin.api.node {
-        true => Some((node, own_survey(admin).await)),
-        false => {
+    let ask = async |node: NodeId| {
+        if node.0 == admin.api.node {
+            Some((node, own_survey(admin).await))
+        } else {
             Some((node, admin.peers.request(node, &SurveyRequest {}, SURVEY_TIMEOUT).await.ok()?))
         }
     };

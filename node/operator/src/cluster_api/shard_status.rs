@@ -164,13 +164,19 @@ fn observe_group<'a>(
         last_index: status.last_index.map_or(0, |index| index + 1),
         applied_index: status.applied_index.map_or(0, |index| index + 1),
         lag: running.map(|group| group.replication_lag()).unwrap_or_default(),
-        full_disks: nodes_where(&|id| match id == this_node {
-            true => admin.raft.journal_stats().disk_low,
-            false => admin.peers.health(id.0).disk_low,
+        full_disks: nodes_where(&|id| {
+            if id == this_node {
+                admin.raft.journal_stats().disk_low
+            } else {
+                admin.peers.health(id.0).disk_low
+            }
         }),
-        slow_disks: nodes_where(&|id| match id == this_node {
-            true => admin.raft.health().slow_disk,
-            false => admin.peers.health(id.0).disk_slow,
+        slow_disks: nodes_where(&|id| {
+            if id == this_node {
+                admin.raft.health().slow_disk
+            } else {
+                admin.peers.health(id.0).disk_slow
+            }
         }),
         damage: admin.operations.node.damage_reports(),
         divergence: admin

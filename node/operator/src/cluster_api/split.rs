@@ -40,9 +40,10 @@ pub(super) async fn split_shard(
     let split = |latest: &ClusterConfig| -> Result<Command, Problem> {
         Ok(Command::SplitShard { group, slots: slots.clone(), if_epoch: latest.epoch })
     };
-    let requested = match dry_run {
-        true => Arc::new(outcomes::simulate(&config, &split(&config)?)?),
-        false => admin.execute_on_latest(&operator_name, split).await?,
+    let requested = if dry_run {
+        Arc::new(outcomes::simulate(&config, &split(&config)?)?)
+    } else {
+        admin.execute_on_latest(&operator_name, split).await?
     };
     let to = requested.split_child(group, &slots).expect("the split was accepted");
     let finished = outcomes::simulate(&requested, &Command::FinishSplit { group, to })?;

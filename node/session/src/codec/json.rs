@@ -248,9 +248,10 @@ impl JsonCodec {
         self.flush_messages(out);
         for ready in self.responses.drain(now) {
             let is_current = ready.iter().all(|response| outdated_status(response).is_none());
-            match is_current && self.awaiting_status.is_empty() {
-                true => self.encode_responses(&ready, &AckStatuses::new(), out),
-                false => self.awaiting_status.push(ready),
+            if is_current && self.awaiting_status.is_empty() {
+                self.encode_responses(&ready, &AckStatuses::new(), out)
+            } else {
+                self.awaiting_status.push(ready)
             }
         }
     }
@@ -299,9 +300,10 @@ impl JsonCodec {
         };
         for Message { conversation, seq, sender, .. } in messages {
             // The user's messages from other connections are rare, and are read when needed.
-            match sender.as_str() == self.user {
-                true => self.recent.remove(*conversation),
-                false => self.recent.add(*conversation, *seq, None),
+            if sender.as_str() == self.user {
+                self.recent.remove(*conversation)
+            } else {
+                self.recent.add(*conversation, *seq, None)
             }
         }
     }

@@ -193,10 +193,10 @@ impl Driver {
             self.session.record_unreadable(&unavailable, self.opened_at);
         }
         let mut missed: Vec<ConversationId> = Vec::new();
-        match is_reload || matches!(mode, LoadMode::Resumed | LoadMode::PartlyResumed) {
-            _ if self.binary => {}
-            true => missed.extend(positions.iter().map(|(id, _)| *id)),
-            false => {
+        if !self.binary {
+            if is_reload || matches!(mode, LoadMode::Resumed | LoadMode::PartlyResumed) {
+                missed.extend(positions.iter().map(|(id, _)| *id));
+            } else {
                 let last = positions.iter().map(|(id, position)| (*id, position.last));
                 self.status_to_resend =
                     status_resend::messages_to_report(last, std::mem::take(&mut confirmed));

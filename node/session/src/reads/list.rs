@@ -155,14 +155,15 @@ impl ReadList {
         // No summary from before its sign-in knows of the device.
         let is_only_device =
             device.and_then(|it| it.list_start.as_ref()).is_some_and(|start| start.is_only_device);
-        let undelivered = match is_only_device {
-            true => shard.list_index(
+        let undelivered = if is_only_device {
+            shard.list_index(
                 user,
                 ListIndex::Undelivered,
                 self.backlog.undelivered,
                 PAGE_ENTRIES,
-            )?,
-            false => Vec::new(),
+            )?
+        } else {
+            Vec::new()
         };
         let next = BacklogCursor {
             behind: behind.last().copied().or(self.backlog.behind),

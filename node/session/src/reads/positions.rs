@@ -137,10 +137,8 @@ impl ConversationRead for ReadPositions {
         let is_needed = has_changed != Some(false)
             || request.is_required
             || (self.with_channels && shard.head(id)?.is_some_and(|head| head.is_channel()));
-        let mut found = match is_needed {
-            true => position(shard, &self.identity, id, request.start)?,
-            false => None,
-        };
+        let mut found =
+            if is_needed { position(shard, &self.identity, id, request.start)? } else { None };
         if let Some((position, _)) = found.as_mut().filter(|(it, _)| !it.is_channel) {
             position.skip_own_until = request.skip_own_until;
             position.next = skip_own_messages(shard, self.identity.device, id, position)?;
@@ -194,9 +192,10 @@ pub(crate) async fn read_position(
     id: ConversationId,
     has_position: bool,
 ) -> Result<Option<DevicePosition>, Problem> {
-    let start = match has_position {
-        true => DeviceStart::default(),
-        false => shards.query(ReadStart { identity: identity.clone(), id }).await?,
+    let start = if has_position {
+        DeviceStart::default()
+    } else {
+        shards.query(ReadStart { identity: identity.clone(), id }).await?
     };
     shards.query(ReadPosition { identity, id, start }).await
 }
@@ -259,10 +258,12 @@ fn position(
     let cursor = replica.cursor(id, identity.device)?;
     let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
     let is_channel = head.is_channel();
-    let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {
-        _ if is_channel => history::changes_visible_from(&head.kind, &member),
-        true => head.last_change.next(),
-        false => first_missing_change(replica, id, &head, &member, &cursor, start)?,
+    let next_change = if is_channel {
+        history::changes_visible_from(&head.kind, &member)
+    } else if planted::bug(planted::Bug::OfflineChangesSkipped) {
+        head.last_change.next()
+    } else {
+        first_missing_change(replica, id, &head, &member, &cursor, start)?
     };
     // A device starts after its confirmed cursor, after the messages that existed when it signed
     // in, and after the imported ones.
@@ -308,9 +309,10 @@ fn first_missing_change(
     while next < end {
         let middle = ChangeNumber(next.0 + (end.0 - next.0) / 2);
         let change = replica.changes(id, ChangeNumber(middle.0 - 1), 1)?.pop();
-        match change.is_some_and(|change| change.after < start) {
-            true => next = middle.next(),
-            false => end = middle,
+        if change.is_some_and(|change| change.after < start) {
+            next = middle.next()
+        } else {
+            end = middle
         }
     }
     Ok(next)
@@ -340,10 +342,7 @@ fn skip_own_messages(
     let Some(others) = others_before(next)? else { return Ok(next) };
     while next < end {
         let middle = Seq(next.0 + (end.0 - next.0) / 2);
-        match others_before(middle)? == Some(others) {
-            true => next = middle.next(),
-            false => end = middle,
-        }
+        if others_before(middle)? == Some(others) { next = middle.next() } else { end = middle }
     }
     Ok(next)
 }

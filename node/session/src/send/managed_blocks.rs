@@ -80,9 +80,10 @@ impl SendPipeline {
         let Some(other) = self.shards.managed_peer(id, user).await? else { return Ok(()) };
         let pair = ConversationId::direct(user, &other);
         self.shards.router().read_barrier(pair.slot()).await.map_err(|error| from_route(&error))?;
-        match self.shards.blocks(pair).await?.has_blocked(&other, user) {
-            true => Err(Problem::from_code(ProblemCode::Blocked)),
-            false => Ok(()),
+        if self.shards.blocks(pair).await?.has_blocked(&other, user) {
+            Err(Problem::from_code(ProblemCode::Blocked))
+        } else {
+            Ok(())
         }
     }
 }

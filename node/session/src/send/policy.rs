@@ -169,17 +169,19 @@ impl Policies {
     /// # Errors
     /// `policy_denied`.
     pub fn check_set_retention(&self, caller: &Identity) -> Result<(), Problem> {
-        match self.cluster.settings().set_retention == Policy::Anyone || caller.is_backend() {
-            true => Ok(()),
-            false => Err(denied("only the application's backend may set retention; ask it to")),
+        if self.cluster.settings().set_retention == Policy::Anyone || caller.is_backend() {
+            Ok(())
+        } else {
+            Err(denied("only the application's backend may set retention; ask it to"))
         }
     }
 
     /// Checks that `caller` may change their own display name and avatar.
     pub(super) fn check_set_profile(&self, caller: &Identity) -> Result<(), Problem> {
-        match self.cluster.settings().set_profile == Policy::Anyone || caller.is_backend() {
-            true => Ok(()),
-            false => Err(denied("names and avatars come from the application; change yours there")),
+        if self.cluster.settings().set_profile == Policy::Anyone || caller.is_backend() {
+            Ok(())
+        } else {
+            Err(denied("names and avatars come from the application; change yours there"))
         }
     }
 

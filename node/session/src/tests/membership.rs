@@ -144,8 +144,8 @@ async fn member_removed_during_read_gets_nothing_after_removal() {
         let (fake, context, alice, bob) = setup();
         let id = fake.create_team(&alice, &bob);
         let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
-        let produce = |text: &str| match changes {
-            true => {
+        let produce = |text: &str| {
+            if changes {
                 let by = alice.user.clone();
                 let name = text.to_owned();
                 fake.apply(
@@ -157,8 +157,7 @@ async fn member_removed_during_read_gets_nothing_after_removal() {
                         settings: Default::default(),
                     },
                 );
-            }
-            false => {
+            } else {
                 fake.send_in(id, &alice, None, text);
             }
         };
@@ -167,14 +166,15 @@ async fn member_removed_during_read_gets_nothing_after_removal() {
         fake.drop_events.store(false, Ordering::Relaxed);
         fake.remove_during_read(id, &alice, &bob);
         produce("heard");
-        match changes {
-            true => match bob_conn.next_frame().await {
+        if changes {
+            match bob_conn.next_frame().await {
                 ServerFrame::Changes(received) => {
                     assert_eq!(received.changes.len(), 2, "{received:?}")
                 }
                 other => panic!("expected changes, got {other:?}"),
-            },
-            false => assert_eq!(bob_conn.expect_texts(2).await, ["unheard", "heard"]),
+            }
+        } else {
+            assert_eq!(bob_conn.expect_texts(2).await, ["unheard", "heard"])
         }
         assert_eq!(bob_conn.until_pong().await, [left_frame(id)]);
     }

@@ -55,10 +55,8 @@ async fn connect_with_resume(
     // Ping twice, so that the second pong comes after the resume token that follows catch-up.
     let mut pongs = 0;
     while pongs < 2 {
-        let frames = match caught_up {
-            true => client.until_pong().await,
-            false => vec![client.next_frame().await],
-        };
+        let frames =
+            if caught_up { client.until_pong().await } else { vec![client.next_frame().await] };
         pongs += usize::from(caught_up);
         for frame in frames {
             match frame {

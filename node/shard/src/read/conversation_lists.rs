@@ -239,9 +239,10 @@ impl ConversationLists {
         let account = account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
         if account.state == chat::AccountState::Deleted {
             // The conversation may exist after all, and only it can recognise a retry.
-            return match self.is_member_now(id, sender, sender).await? {
-                true => Ok(()),
-                false => Err(Problem::from_code(ProblemCode::UserDeleted)),
+            return if self.is_member_now(id, sender, sender).await? {
+                Ok(())
+            } else {
+                Err(Problem::from_code(ProblemCode::UserDeleted))
             };
         }
         let users = Vec::from_iter(is_unsolicited.then(|| receiver.clone()));

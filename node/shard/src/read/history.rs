@@ -185,9 +185,10 @@ impl VisibleHistory {
     /// expired.
     pub fn check_not_expired(&self, seq: Seq) -> Result<(), Problem> {
         let (from, up_to) = self.expired;
-        match (from..=up_to).contains(&seq) {
-            true => Err(Problem::from_code(ProblemCode::MessageExpired)),
-            false => Ok(()),
+        if (from..=up_to).contains(&seq) {
+            Err(Problem::from_code(ProblemCode::MessageExpired))
+        } else {
+            Ok(())
         }
     }
 

@@ -254,13 +254,15 @@ impl LocalShards {
         let Some(shard) = state.served(slot, owner) else { return Holding::NotLocal };
         // A new group continues its parent's indexes, so a parent that lags behind the split is
         // below any index of the owner.
-        let min_index = match shard.group() <= owner {
-            true => state.min_index(shard.group()).max(state.min_index(owner)),
-            false => state.min_index(shard.group()),
+        let min_index = if shard.group() <= owner {
+            state.min_index(shard.group()).max(state.min_index(owner))
+        } else {
+            state.min_index(shard.group())
         };
-        match shard.applied_index() >= min_index {
-            true => Holding::Local(shard.clone()),
-            false => Holding::Behind,
+        if shard.applied_index() >= min_index {
+            Holding::Local(shard.clone())
+        } else {
+            Holding::Behind
         }
     }
 

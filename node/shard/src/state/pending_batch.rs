@@ -430,9 +430,12 @@ impl PendingBatch {
         }
         for (id, user) in &self.members {
             let state = conversation(id);
-            let member = state.members.get(user).map(|member| match state.stores_receipts() {
-                true => row::encode_member_progress(member, state.user_progress(user)),
-                false => row::encode_member(member),
+            let member = state.members.get(user).map(|member| {
+                if state.stores_receipts() {
+                    row::encode_member_progress(member, state.user_progress(user))
+                } else {
+                    row::encode_member(member)
+                }
             });
             put_or_delete(&mut batch, keys::member(*id, user), member);
         }

@@ -121,9 +121,10 @@ impl ShardReader {
         conversation: &Conversation,
         users: impl Iterator<Item = &'a UserId>,
     ) -> Result<ConversationView, StoreError> {
-        match conversation.head.is_channel() {
-            true => self.view_of_channel(id, conversation.head.clone(), users),
-            false => Ok(conversation.view(users)),
+        if conversation.head.is_channel() {
+            self.view_of_channel(id, conversation.head.clone(), users)
+        } else {
+            Ok(conversation.view(users))
         }
     }
 

@@ -225,9 +225,10 @@ impl TargetCache {
     }
 
     fn set_patch(&mut self, id: ConversationId, seq: Seq, patch: &MessagePatch) {
-        match patch.byte_len() >= LARGE_BYTES_MIN {
-            true => self.summaries.insert((id, seq), patch.into()),
-            false => self.summaries.remove(&(id, seq)),
+        if patch.byte_len() >= LARGE_BYTES_MIN {
+            self.summaries.insert((id, seq), patch.into())
+        } else {
+            self.summaries.remove(&(id, seq))
         }
     }
 

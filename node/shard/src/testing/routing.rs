@@ -58,16 +58,15 @@ impl RouterBackend for FakeCluster {
     }
 
     fn read_barrier(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        let result = match self.partitioned.load(Ordering::Relaxed) {
-            true => Err(UNAVAILABLE),
-            false => {
-                let unapplied = std::mem::take(&mut *self.unapplied.lock());
-                for command in unapplied {
-                    self.apply_encoded(&command);
-                }
-                *self.barrier_at.lock() = Instant::now();
-                Ok(())
+        let result = if self.partitioned.load(Ordering::Relaxed) {
+            Err(UNAVAILABLE)
+        } else {
+            let unapplied = std::mem::take(&mut *self.unapplied.lock());
+            for command in unapplied {
+                self.apply_encoded(&command);
             }
+            *self.barrier_at.lock() = Instant::now();
+            Ok(())
         };
         async move { result }.boxed()
     }

@@ -70,11 +70,10 @@ impl FeedCursor {
 
     /// Fails with `cursor_expired` if the cursor is from another cluster or history epoch.
     pub(super) fn check_history(&self, config: &ClusterConfig) -> Result<(), Problem> {
-        match self.history == history_id(config) {
-            true => Ok(()),
-            false => {
-                Err(expired("it is from another cluster, or from before a restore or recovery"))
-            }
+        if self.history == history_id(config) {
+            Ok(())
+        } else {
+            Err(expired("it is from another cluster, or from before a restore or recovery"))
         }
     }
 
@@ -92,9 +91,10 @@ impl FeedCursor {
         if self.positions.iter().any(is_beyond_end) {
             return Err(invalid());
         }
-        match feeds.iter().any(|feed| self.position(feed.group) < feed.bounds.trimmed) {
-            true => Err(trimmed()),
-            false => Ok(()),
+        if feeds.iter().any(|feed| self.position(feed.group) < feed.bounds.trimmed) {
+            Err(trimmed())
+        } else {
+            Ok(())
         }
     }
 }

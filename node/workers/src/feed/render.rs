@@ -388,9 +388,10 @@ impl<'a> Renderer<'a> {
                 conversation,
                 MessageRange { before: Some(last.next()), ..MessageRange::after(after, limit) },
             )?;
-            let mut patches = match has_patches {
-                true => self.reader.patches(conversation, seq, last)?,
-                false => BTreeMap::new(),
+            let mut patches = if has_patches {
+                self.reader.patches(conversation, seq, last)?
+            } else {
+                BTreeMap::new()
             };
             for message in messages {
                 self.read_ahead_bytes += message.body.byte_len();

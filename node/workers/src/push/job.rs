@@ -164,9 +164,10 @@ impl PushJob {
     ) -> Result<bool, Problem> {
         let mut commands = Vec::new();
         for PendingBatch { push, after, items } in batches {
-            let command = match self.has_lapsed(&pushes[&push]).await? {
-                true => PushCommand::Remove,
-                false => PushCommand::Notify { after, items },
+            let command = if self.has_lapsed(&pushes[&push]).await? {
+                PushCommand::Remove
+            } else {
+                PushCommand::Notify { after, items }
             };
             commands.push(self.propose(push, command));
         }

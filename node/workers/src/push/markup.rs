@@ -259,12 +259,11 @@ fn link(text: &str, url: &str) -> Span {
     let Ok(url) = Url::parse(url) else { return Span::Text(text.to_owned()) };
     let lowercase = text.to_lowercase();
     let path = lowercase.strip_prefix(&url.origin().ascii_serialization());
-    Span::Text(
-        match path.is_some_and(|path| path.is_empty() || path.starts_with(['/', '?', '#'])) {
-            true => text.to_owned(),
-            false => format!("{text} ({})", &url[Position::BeforeHost..Position::AfterPort]),
-        },
-    )
+    Span::Text(if path.is_some_and(|path| path.is_empty() || path.starts_with(['/', '?', '#'])) {
+        text.to_owned()
+    } else {
+        format!("{text} ({})", &url[Position::BeforeHost..Position::AfterPort])
+    })
 }
 
 /// Returns the URL that `text` starts with, without the sentence's punctuation and brackets.

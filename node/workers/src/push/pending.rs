@@ -103,9 +103,10 @@ impl Recipient {
         let Some(seq) = self.newest_notifying(replica, id, seqs)? else {
             return Ok(None);
         };
-        let patch = match self.with_content && view.head.has_patches() {
-            true => replica.patches(id, seq, seq)?.remove(&seq).unwrap_or_default(),
-            false => MessagePatch::default(),
+        let patch = if self.with_content && view.head.has_patches() {
+            replica.patches(id, seq, seq)?.remove(&seq).unwrap_or_default()
+        } else {
+            MessagePatch::default()
         };
         Ok(Some((PushAlert { conversation: id, seq, edits: patch.edits.len() as u64 }, patch)))
     }
@@ -401,9 +402,10 @@ impl Query for FindPending {
                 && let Some((seq, at)) =
                     self.newest_pending(shard, *id, &head, marks, &mut output.rows)?
             {
-                match head.is_channel() && !self.wants_posts {
-                    true => output.skipped_channels.push(*id),
-                    false => output.found.push((*id, seq, at)),
+                if head.is_channel() && !self.wants_posts {
+                    output.skipped_channels.push(*id)
+                } else {
+                    output.found.push((*id, seq, at))
                 }
             }
             output.conversations_read += 1;

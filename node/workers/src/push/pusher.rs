@@ -377,10 +377,7 @@ impl Pusher {
         let may_start = !has_deferred_job && self.channel_jobs.len() < CHANNEL_JOBS_MAX;
         for channel in self.deferred_channels.remove(&user).unwrap_or_default() {
             let check = MemberCheck { user: user.clone(), channel };
-            match may_start {
-                true => self.start_channel_job(check),
-                false => self.request_check(check),
-            }
+            if may_start { self.start_channel_job(check) } else { self.request_check(check) }
         }
     }
 
@@ -399,9 +396,10 @@ impl Pusher {
     /// Returns the job for `timer`, or defers it if the user has one running.
     fn prepare_job(&mut self, Timer { user, grace_elapsed }: Timer) -> Option<PushJob> {
         if let Some(deferred) = self.running.get_mut(&user) {
-            let job = match grace_elapsed {
-                true => DeferredJob::AfterGracePeriod,
-                false => DeferredJob::BeforeGracePeriod,
+            let job = if grace_elapsed {
+                DeferredJob::AfterGracePeriod
+            } else {
+                DeferredJob::BeforeGracePeriod
             };
             *deferred = job.max(*deferred);
             return None;

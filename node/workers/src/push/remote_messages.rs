@@ -290,9 +290,10 @@ impl RemoteMessages {
             after: shard.position.clone(),
             wants_invalidations: self.wants_invalidations,
         };
-        let recency = match self.shards.router().is_fresh_within(slot, BARRIER_INTERVAL) {
-            true => Recency::Monotonic,
-            false => Recency::Linearizable,
+        let recency = if self.shards.router().is_fresh_within(slot, BARRIER_INTERVAL) {
+            Recency::Monotonic
+        } else {
+            Recency::Linearizable
         };
         let shards = self.shards.clone();
         self.polls.spawn(async move { (slot, shards.query_with(recency, query).await) });

@@ -170,13 +170,13 @@ impl RetentionWorker {
             let has_cluster_period = schedule.cluster_retention.is_some();
             schedule.scanned =
                 schedule.queue.scan_next_slot(shards, schedule.now, |shard, slot| {
-                    match has_cluster_period {
+                    if !schedule.leader_slots.contains(slot) {
                         // Left to a later scan, in case this node leads the shard again.
-                        _ if !schedule.leader_slots.contains(slot) => {
-                            Err(StoreError::NotLocal { slot })
-                        }
-                        true => shard.conversations_in_slot(slot),
-                        false => shard.conversations_with_retention(slot),
+                        Err(StoreError::NotLocal { slot })
+                    } else if has_cluster_period {
+                        shard.conversations_in_slot(slot)
+                    } else {
+                        shard.conversations_with_retention(slot)
                     }
                 });
         }

@@ -28,9 +28,10 @@ impl JsonError {
 impl From<&JsonError> for Problem {
     fn from(error: &JsonError) -> Problem {
         let problem = |detail| Problem::new(ProblemCode::InvalidRequest, detail);
-        match error.field.is_empty() {
-            true => problem(error.reason.clone()),
-            false => problem(error.to_string()).with_field(error.field.clone()),
+        if error.field.is_empty() {
+            problem(error.reason.clone())
+        } else {
+            problem(error.to_string()).with_field(error.field.clone())
         }
     }
 }
@@ -147,10 +148,12 @@ pub(super) fn parse_item(index: usize, value: Value) -> Result<PayloadItem, Box<
         Some((*name, value.clone()))
     };
     let id_fields: Vec<_> = names.iter().filter_map(echo).collect();
-    let result = match is_confirm {
-        true if fields.contains_key("change") => parse_confirm_changes(&mut fields),
-        true => parse_confirm(&mut fields),
-        false => parse_message(&mut fields).map(PayloadItem::Message),
+    let result = if !is_confirm {
+        parse_message(&mut fields).map(PayloadItem::Message)
+    } else if fields.contains_key("change") {
+        parse_confirm_changes(&mut fields)
+    } else {
+        parse_confirm(&mut fields)
     };
     result.map_err(|error| Box::new(InvalidItem { is_confirm, id_fields, error }))
 }

@@ -193,14 +193,15 @@ impl ServerItem {
             |name| item.id_fields.iter().find(|field| field.0 == name).map(|field| &field.1);
         let text = |name| field(name).and_then(Value::as_str).map(str::to_owned);
         let error = Error::from(&Problem::from(&item.error));
-        match item.is_confirm {
-            true => Self::RejectedConfirmation(RejectedConfirmation {
+        if item.is_confirm {
+            Self::RejectedConfirmation(RejectedConfirmation {
                 conversation_id: text("conversationId"),
                 sequence: field("sequence").and_then(whole_number),
                 change: field("change").and_then(whole_number),
                 error,
-            }),
-            false => Self::RejectedMessage(RejectedMessage {
+            })
+        } else {
+            Self::RejectedMessage(RejectedMessage {
                 sender_id: text("senderId").map(Name),
                 receiver_id: text("receiverId").map(Name),
                 group_id: text("groupId").map(Name),
@@ -209,7 +210,7 @@ impl ServerItem {
                 delivered: false,
                 read: false,
                 error,
-            }),
+            })
         }
     }
 }

@@ -157,10 +157,7 @@ impl TestNetwork {
             let breaks = state.breaks_at.take_if(|at| *at == state.chunks).is_some();
             let response_lost = state.lose_response_at.take_if(|at| *at == state.chunks).is_some();
             broken.fetch_or(breaks || response_lost, Ordering::Relaxed);
-            match breaks {
-                true => Err(NetworkError::ConnectionLost),
-                false => Ok(chunk),
-            }
+            if breaks { Err(NetworkError::ConnectionLost) } else { Ok(chunk) }
         })
     }
 
@@ -282,9 +279,10 @@ impl Network for Endpoint {
             let has_group = !matches!(response, Err(Error::NoSuchGroup(_)));
             network.with_state(|state| state.snapshots += u64::from(has_group));
             // The sender sees the broken connection, not the receiver's response.
-            match broken.load(Ordering::Relaxed) {
-                true => Err(NetworkError::ConnectionLost),
-                false => response.map_err(|error| NetworkError::Refused(error.to_string())),
+            if broken.load(Ordering::Relaxed) {
+                Err(NetworkError::ConnectionLost)
+            } else {
+                response.map_err(|error| NetworkError::Refused(error.to_string()))
             }
         }
         .boxed()

@@ -203,9 +203,10 @@ impl Connection {
 }
 
 fn address(conversation: Conversation) -> String {
-    match conversation.is_group() {
-        true => format!("g{}@conference.localhost", conversation.sender),
-        false => format!("u{}@localhost", conversation.sender + 1),
+    if conversation.is_group() {
+        format!("g{}@conference.localhost", conversation.sender)
+    } else {
+        format!("u{}@localhost", conversation.sender + 1)
     }
 }
 

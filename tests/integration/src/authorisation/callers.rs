@@ -164,9 +164,8 @@ impl AccessRule {
         }
         let owner = caller.is_owner();
         let member = caller.is_member();
-        let refused_unless = |allowed: bool, code: &str| match allowed {
-            true => Verdict::Allowed,
-            false => Verdict::refused(code),
+        let refused_unless = |allowed: bool, code: &str| {
+            if allowed { Verdict::Allowed } else { Verdict::refused(code) }
         };
         match self {
             Self::Public | Self::Authenticated => Verdict::Allowed,

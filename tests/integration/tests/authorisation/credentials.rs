@@ -231,9 +231,10 @@ fn verdict(method: &str, response: &HttpResponse, expected: &Verdict) -> Verdict
     let is_unavailable = problem["retryable"] == true && !is_second_backup;
     let is_broken =
         is_unavailable || matches!(status, 405 | 500) || problem["detail"] == "no such path";
-    match REFUSALS.contains(&code) || problem["field"] == "Synod-User" || is_broken {
-        true => Verdict::refused(code),
-        false => Verdict::Allowed,
+    if REFUSALS.contains(&code) || problem["field"] == "Synod-User" || is_broken {
+        Verdict::refused(code)
+    } else {
+        Verdict::Allowed
     }
 }
 

@@ -64,9 +64,10 @@ async fn open_json_chat(
     token_in_header: bool,
 ) -> Result<ChatConnection, String> {
     let client = world.unrelated_user.via(world.cluster.plain_address(world.node_for(caller)));
-    let mut chat = match token_in_header {
-        true => client.open_chat_as(caller.user().unwrap_or("az-owner"), token).await,
-        false => client.open_chat_as(caller.user().unwrap_or("az-owner"), None).await,
+    let mut chat = if token_in_header {
+        client.open_chat_as(caller.user().unwrap_or("az-owner"), token).await
+    } else {
+        client.open_chat_as(caller.user().unwrap_or("az-owner"), None).await
     };
     match token {
         Some(token) if !token_in_header => {

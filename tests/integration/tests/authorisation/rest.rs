@@ -740,10 +740,11 @@ fn history_cases() -> Vec<RestCase> {
             without_body(path.clone())
         }));
         let path = format!("/messages/az-owner{query}");
-        let rule = match query.contains("at_least") {
+        let rule = if query.contains("at_least") {
             // A caller who never wrote to the owner has no seq to wait for.
-            true => continue,
-            false => AccessRule::Authenticated,
+            continue;
+        } else {
+            AccessRule::Authenticated
         };
         cases.push(case("GET", PAGE, "with another user", rule, move |_, _| {
             without_body(path.clone())

@@ -265,9 +265,10 @@ impl Participant {
         if self.removed_after.is_some_and(|removed_after| number > removed_after) {
             return Err(format!("read-after-removal: a removed member receives seq {seq}"));
         }
-        match expected == Some(seq) {
-            true => Ok(()),
-            false => Err(format!("order: a connection receives seq {seq} instead of {expected:?}")),
+        if expected == Some(seq) {
+            Ok(())
+        } else {
+            Err(format!("order: a connection receives seq {seq} instead of {expected:?}"))
         }
     }
 }

@@ -74,9 +74,10 @@ impl World {
     /// low only while the workload runs, so that no split starts during the final checks.
     pub(super) fn pending_split_threshold(&self) -> Option<u64> {
         let current = self.monitor.placement.config()?.settings.shard_split_bytes;
-        let wanted = match self.settings.splits_by_size && self.workload_active {
-            true => SHARD_SPLIT_BYTES_MIN,
-            false => cluster_config::Settings::default().shard_split_bytes,
+        let wanted = if self.settings.splits_by_size && self.workload_active {
+            SHARD_SPLIT_BYTES_MIN
+        } else {
+            cluster_config::Settings::default().shard_split_bytes
         };
         (wanted != current).then_some(wanted)
     }

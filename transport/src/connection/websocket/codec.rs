@@ -155,9 +155,10 @@ impl Decoder {
             }
             OpCode::Data(_) => {
                 let buffered = self.fragments.as_ref().map_or(0, |fragments| fragments.bytes.len());
-                match buffered.saturating_add(len) > self.message_bytes_max {
-                    true => Err(TransportError::TooLarge { limit: self.message_bytes_max }),
-                    false => Ok(()),
+                if buffered.saturating_add(len) > self.message_bytes_max {
+                    Err(TransportError::TooLarge { limit: self.message_bytes_max })
+                } else {
+                    Ok(())
                 }
             }
             OpCode::Control(_) => Ok(()),

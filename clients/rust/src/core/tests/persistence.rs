@@ -59,9 +59,10 @@ impl ClusterModel {
         }
         let known = self.log.iter().find(|message| message.message_id == send.message_id);
         if let Some(known) = known {
-            return match send.order == 0 || send.order == known.order {
-                true => stored(known.seq, known.order, true),
-                false => problem(ProblemCode::Conflict),
+            return if send.order == 0 || send.order == known.order {
+                stored(known.seq, known.order, true)
+            } else {
+                problem(ProblemCode::Conflict)
             };
         }
         match send.order {

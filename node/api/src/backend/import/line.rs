@@ -259,9 +259,10 @@ fn parse_reactions(listed: &[Reaction]) -> Result<BTreeMap<UserId, String>, Prob
 }
 
 fn check_limit(field: &str, amount: usize, limit: usize, unit: &str) -> Result<(), Problem> {
-    match amount <= limit {
-        true => Ok(()),
-        false => Err(invalid_field(field, format!("must have at most {limit} {unit}"))),
+    if amount <= limit {
+        Ok(())
+    } else {
+        Err(invalid_field(field, format!("must have at most {limit} {unit}")))
     }
 }
 

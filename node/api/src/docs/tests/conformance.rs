@@ -167,9 +167,10 @@ fn check_body(
     document: &Value,
 ) -> Result<(), String> {
     let Some(content) = content.as_object() else {
-        return match body.is_empty() {
-            true => Ok(()),
-            false => Err("unexpected body in a response documented as empty".to_owned()),
+        return if body.is_empty() {
+            Ok(())
+        } else {
+            Err("unexpected body in a response documented as empty".to_owned())
         };
     };
     let matching = content.iter().find(|(it, _)| media_type.starts_with(*it) || *it == "*/*");

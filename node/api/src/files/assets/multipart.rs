@@ -31,9 +31,10 @@ pub(super) fn boundary(media_type: &str) -> Result<Option<String>, Problem> {
     }
     let boundary = parameter(parameters, "boundary").unwrap_or_default();
     let is_valid_length = (1..=BOUNDARY_BYTES_MAX).contains(&boundary.len());
-    match is_valid_length && !boundary.contains(['\r', '\n']) {
-        true => Ok(Some(boundary)),
-        false => Err(malformed("multipart/form-data requires a boundary of 1 to 70 characters")),
+    if is_valid_length && !boundary.contains(['\r', '\n']) {
+        Ok(Some(boundary))
+    } else {
+        Err(malformed("multipart/form-data requires a boundary of 1 to 70 characters"))
     }
 }
 
@@ -165,10 +166,8 @@ mod tests {
             let headers = format!("Content-Disposition: form-data{parameters}");
             let form = format!("--x1\r\n{headers}\r\n\r\nbytes\r\n--x1--\r\n");
             let read = read(form.as_bytes(), 64).await.map(|(_, content)| content);
-            let expected = match is_file {
-                true => Ok(b"bytes".to_vec()),
-                false => Err(ProblemCode::InvalidRequest),
-            };
+            let expected =
+                if is_file { Ok(b"bytes".to_vec()) } else { Err(ProblemCode::InvalidRequest) };
             assert_eq!(read, expected, "{headers}");
         }
     }

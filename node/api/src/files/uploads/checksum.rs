@@ -68,9 +68,10 @@ impl ExpectedChecksum {
             }
             buffer.extend_from_slice(&chunk);
         }
-        match digest(self.algorithm, &buffer).as_ref() == self.digest {
-            true => Ok(buffer.freeze()),
-            false => Err(Problem::from_code(ProblemCode::ChecksumMismatch)),
+        if digest(self.algorithm, &buffer).as_ref() == self.digest {
+            Ok(buffer.freeze())
+        } else {
+            Err(Problem::from_code(ProblemCode::ChecksumMismatch))
         }
     }
 }

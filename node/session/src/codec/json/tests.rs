@@ -676,11 +676,10 @@ async fn expect_read_statuses(
         let items = conn.next_items().await;
         assert!(items.len() <= READS_PER_ITERATION, "a frame holds at most one iteration's reads");
         for item in items {
-            match item["read"] == true {
-                true => {
-                    assert!(reported.insert(item["sequence"].as_u64()), "status sent twice: {item}")
-                }
-                false => other(item, reported.len()),
+            if item["read"] == true {
+                assert!(reported.insert(item["sequence"].as_u64()), "status sent twice: {item}")
+            } else {
+                other(item, reported.len())
             }
         }
     }

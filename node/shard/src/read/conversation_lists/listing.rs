@@ -195,9 +195,10 @@ impl ConversationLists {
         }
         entries.retain(|entry| window.covers(entry));
         entries.sort_unstable_by_key(|entry| Reverse(entry.sort_key()));
-        page.next_after = match entries.len() > limit {
-            true => Some(entries[limit - 1].sort_key()),
-            false => window.page_end,
+        page.next_after = if entries.len() > limit {
+            Some(entries[limit - 1].sort_key())
+        } else {
+            window.page_end
         };
         entries.truncate(limit);
         let summaries = self.summaries(user, &window, &entries).await?;

@@ -315,9 +315,10 @@ impl ReadWindow {
         id: ConversationId,
         window: &ListWindow,
     ) -> Result<Option<ListEntry>, StoreError> {
-        match window.is_live(id) {
-            true => Ok(None),
-            false => Ok(shard.list_entry(&self.user, id)?.map(|entry| ListEntry::new(id, entry))),
+        if window.is_live(id) {
+            Ok(None)
+        } else {
+            Ok(shard.list_entry(&self.user, id)?.map(|entry| ListEntry::new(id, entry)))
         }
     }
 

@@ -151,9 +151,10 @@ impl ContactSearch {
             if rows >= rows_max {
                 return Ok(found);
             }
-            let count = match self.undecided.len() <= LOOKUPS_MAX {
-                true => GROUPS_PER_LOOKUP_ROUND,
-                false => GROUPS_PER_SCAN_ROUND,
+            let count = if self.undecided.len() <= LOOKUPS_MAX {
+                GROUPS_PER_LOOKUP_ROUND
+            } else {
+                GROUPS_PER_SCAN_ROUND
             };
             let round: Vec<ConversationId> = groups.drain(..count.min(groups.len())).collect();
             let (contacts, read) =

@@ -63,9 +63,10 @@ impl ShardReader {
         while low < high {
             let middle = low + (high - low).div_ceil(2);
             let message = self.messages(id, MessageRange::single(Seq(middle)))?.pop();
-            match message.is_none_or(|message| message.at < at) {
-                true => low = middle,
-                false => high = middle - 1,
+            if message.is_none_or(|message| message.at < at) {
+                low = middle
+            } else {
+                high = middle - 1
             }
         }
         Ok(Seq(low))

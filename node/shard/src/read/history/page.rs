@@ -56,9 +56,10 @@ impl Query for ReadPage {
             None if self.is_named => empty_page(self.id, &self.position)?,
             None => return Err(Problem::from_code(ProblemCode::NoSuchConversation).into()),
         };
-        let statuses = match self.with_statuses {
-            true => DeliveryStatuses::read(replica, &page.messages)?,
-            false => DeliveryStatuses::default(),
+        let statuses = if self.with_statuses {
+            DeliveryStatuses::read(replica, &page.messages)?
+        } else {
+            DeliveryStatuses::default()
         };
         Ok(PageWithStatuses { page, statuses })
     }

@@ -60,10 +60,8 @@ impl QueryServer {
         &self,
         run: impl Fn(&Q, &LocalShard) -> Result<Q::Output, QueryError> + Clone + Send + Sync + 'static,
     ) {
-        let background = match Q::IS_BACKGROUND {
-            true => self.background.clone(),
-            false => BackgroundRuntime::default(),
-        };
+        let background =
+            if Q::IS_BACKGROUND { self.background.clone() } else { BackgroundRuntime::default() };
         self.register_with(move |query: Q, shard| {
             let background = background.clone();
             let run = run.clone();

@@ -29,9 +29,10 @@ impl LocalTables {
     fn check<T>(&self, key: &[u8], rows: T) -> Result<T, StoreError> {
         let slot = slot_of(key);
         let is_local = self.slots.contains(&slot) || slot >= chat::SLOTS;
-        match is_local && !self.released.load(Ordering::Acquire) {
-            true => Ok(rows),
-            false => Err(StoreError::NotLocal { slot }),
+        if is_local && !self.released.load(Ordering::Acquire) {
+            Ok(rows)
+        } else {
+            Err(StoreError::NotLocal { slot })
         }
     }
 

@@ -194,12 +194,13 @@ fn expiry_erases_text_and_edits_from_every_row() {
     for one_batch in [true, false] {
         let mut shard = TestShard::new();
         let entries = [entry(1000, &commands), entry(9000, &expire)];
-        let outcomes = match one_batch {
-            true => shard.apply(&entries).expect("storage does not fail"),
-            false => entries
+        let outcomes = if one_batch {
+            shard.apply(&entries).expect("storage does not fail")
+        } else {
+            entries
                 .iter()
                 .flat_map(|one| shard.apply(std::slice::from_ref(one)).expect("no error"))
-                .collect(),
+                .collect()
         };
         assert!(matches!(outcomes[1][..], [Outcome::Accepted(_)]), "{outcomes:?}");
         let is_stored = |text: &str| {

@@ -81,9 +81,10 @@ fn collect_rows(mut rows: Box<dyn RowReader>) -> Vec<Row> {
 fn split_fixture() -> (&'static str, &'static str, Range<u16>) {
     let one = direct("alice", "bob");
     let other = direct("alice", "carol");
-    match one.slot() > other.slot() {
-        true => ("bob", "carol", slots_from(one)),
-        false => ("carol", "bob", slots_from(other)),
+    if one.slot() > other.slot() {
+        ("bob", "carol", slots_from(one))
+    } else {
+        ("carol", "bob", slots_from(other))
     }
 }
 

@@ -305,9 +305,8 @@ async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
     let is_leader = Arc::new(AtomicBool::new(true));
     let hints = pusher.hints.clone();
     let flag = Arc::clone(&is_leader);
-    pusher.cluster = pusher.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
-        true => LeaderSlots::all(),
-        false => LeaderSlots::default(),
+    pusher.cluster = pusher.cluster.with_leader_slots(move || {
+        if flag.load(Ordering::Relaxed) { LeaderSlots::all() } else { LeaderSlots::default() }
     });
     add_users(&fake, 1);
     let running = tokio::spawn(pusher.run(CancellationToken::new()));

@@ -111,9 +111,8 @@ async fn only_the_leader_erases_and_a_new_leader_needs_no_event() {
     let (fake, mut worker, id) = setup(100);
     let is_leader = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_leader);
-    worker.cluster = worker.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
-        true => LeaderSlots::all(),
-        false => LeaderSlots::default(),
+    worker.cluster = worker.cluster.with_leader_slots(move || {
+        if flag.load(Ordering::Relaxed) { LeaderSlots::all() } else { LeaderSlots::default() }
     });
     let running = tokio::spawn(worker.run(CancellationToken::new()));
     for (leads, expired) in [(false, 0), (true, 42), (false, 42), (true, 44)] {

@@ -75,11 +75,9 @@ impl TestChannel {
         let is_leader = Arc::new(AtomicBool::new(true));
         let mut pusher = new_pusher(&fake, &state, &servers);
         let flag = Arc::clone(&is_leader);
-        pusher.cluster =
-            pusher.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
-                true => LeaderSlots::all(),
-                false => LeaderSlots::default(),
-            });
+        pusher.cluster = pusher.cluster.with_leader_slots(move || {
+            if flag.load(Ordering::Relaxed) { LeaderSlots::all() } else { LeaderSlots::default() }
+        });
         let hints = pusher.hints.clone();
         let task = AbortOnDropHandle::new(tokio::spawn(pusher.run(CancellationToken::new())));
         sleep(SETTLE).await;

@@ -71,9 +71,10 @@ impl TestNode {
         let ben = user("ben").slot();
         let conversation = conversation_with("anna").slot();
         let boundary = ben.max(conversation);
-        let (led, other) = match ben < conversation {
-            true => (0..boundary, boundary..SLOTS),
-            false => (boundary..SLOTS, 0..boundary),
+        let (led, other) = if ben < conversation {
+            (0..boundary, boundary..SLOTS)
+        } else {
+            (boundary..SLOTS, 0..boundary)
         };
         let local = vec![fake.new_local_shard(1, led.clone())];
         let remote = fake.new_local_shard(REMOTE.0, other);
