@@ -9,7 +9,7 @@ plugins {
 
 allprojects {
     group = "dev.synod"
-    version = "0.2.0"
+    version = "0.3.0"
 }
 
 kotlin.sourceSets.main { kotlin.srcDir("src/generated/kotlin") }

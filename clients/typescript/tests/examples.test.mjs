@@ -196,7 +196,7 @@ describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
 
   test('the installed packages have their licences, and types under both module resolutions', async () => {
     const app = join(directory, 'app')
-    const packages = ['../synod-sdk-0.2.0.tgz', '../synod-elements-0.2.0.tgz']
+    const packages = ['../synod-sdk-0.3.0.tgz', '../synod-elements-0.3.0.tgz']
     await run(app, 'npm', ['install', '--prefer-offline', '--no-audit', ...packages])
     for (const name of ['sdk', 'elements'])
       assert.ok((await readdir(join(app, 'node_modules/@synod', name))).includes('LICENSE'))

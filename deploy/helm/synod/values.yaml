@@ -4,7 +4,7 @@ replicas: 3
 
 image:
   repository: synod
-  tag: 0.2.0
+  tag: 0.3.0
   pullPolicy: IfNotPresent
   # For a private registry, such as [{ name: registry }].
   pullSecrets: []
