@@ -49,7 +49,6 @@ mod group_settings;
 pub mod json;
 pub mod keys;
 pub mod log;
-pub mod migration;
 pub mod mls;
 mod outcome;
 pub mod peer;
@@ -60,6 +59,7 @@ mod status;
 pub mod text;
 pub mod time;
 mod unreadable;
+pub mod version_0_1;
 mod wire;
 
 pub use command::{

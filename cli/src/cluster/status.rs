@@ -3,6 +3,7 @@
 
 mod certificates;
 mod problems;
+mod version_0_1;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

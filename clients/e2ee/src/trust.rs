@@ -4,6 +4,8 @@
 //! All of it belongs to users and is stored among the device's secrets, so nothing that a node does
 //! to a conversation's history changes it.
 
+mod version_0_1;
+
 use std::collections::BTreeMap;
 
 use chat::{ConversationId, DeviceId, UserId};
@@ -22,8 +24,6 @@ use crate::{ApprovalCode, IdentityError, NewDevice, entropy};
 use crate::{KeysError, digests};
 
 const TRUST_ENTRY: &str = "trust";
-/// Where version 0.1 stored the verified devices of contacts.
-const LEGACY_ENTRY: &str = "contacts";
 /// Signed devices that are remembered for each user. A leaf outlasts its key package.
 const SIGNED_DEVICES_MAX: usize = 64;
 /// Warnings that are kept for each user.
@@ -54,11 +54,6 @@ struct ContactVersion {
 struct Contact {
     version: ContactVersion,
     is_uploaded: bool,
-}
-
-#[derive(Deserialize)]
-struct LegacyContact {
-    keys: Vec<Vec<u8>>,
 }
 
 /// The user's identity, encrypted for the device that publishes `approval_id`.
@@ -109,7 +104,10 @@ impl TrustStore {
         let entry = key_store.entry(TRUST_ENTRY);
         let stored = match &entry {
             Some(entry) => proto::json::from_slice(entry).map_err(KeysError::corrupt)?,
-            None => StoredTrust { contacts: legacy_contacts(key_store)?, ..StoredTrust::default() },
+            None => StoredTrust {
+                contacts: version_0_1::contacts(key_store)?,
+                ..StoredTrust::default()
+            },
         };
         let mut trust = TrustStore {
             user,
@@ -137,7 +135,7 @@ impl TrustStore {
             self.saved_revision = self.revision;
             let stored = serde_json::to_vec(&self.stored).expect("user ids are valid JSON keys");
             key_store.put_entry(TRUST_ENTRY, stored);
-            key_store.remove_entry(LEGACY_ENTRY);
+            key_store.remove_entry(version_0_1::CONTACTS_ENTRY);
         }
     }
 
@@ -523,19 +521,12 @@ impl TrustStore {
             self.merge_entry(&owner, &identity);
         } else if let Some((owner, is_verified)) = backup::decrypt_contact(key, &self.user, entry) {
             if is_verified {
-                self.merge_legacy_entry(&owner);
+                self.merge_entry_of_0_1(&owner);
             }
         } else {
             return false;
         }
         true
-    }
-
-    /// Takes note that version 0.1 has backed up a verification of `user`.
-    pub fn merge_legacy_entry(&mut self, user: &UserId) {
-        if !self.stored.contacts.contains_key(user) {
-            self.merge_entry(user, &BackedUpIdentity { outdated: true, ..Default::default() });
-        }
     }
 
     /// Notes that the device uses another key backup now, which has none of the identities.
@@ -544,15 +535,4 @@ impl TrustStore {
         stored.is_identity_uploaded = false;
         stored.contacts.values_mut().for_each(|contact| contact.is_uploaded = false);
     }
-}
-
-/// Returns the verifications of version 0.1 as outdated ones.
-fn legacy_contacts(key_store: &KeyStore) -> Result<BTreeMap<UserId, Contact>, KeysError> {
-    let Some(entry) = key_store.entry(LEGACY_ENTRY) else { return Ok(BTreeMap::new()) };
-    let mut contacts: BTreeMap<UserId, LegacyContact> =
-        proto::json::from_slice(&entry).map_err(KeysError::corrupt)?;
-    contacts.retain(|_, contact| !contact.keys.is_empty());
-    let version = ContactVersion { is_outdated: true, ..ContactVersion::default() };
-    let outdated = |user| (user, Contact { version: version.clone(), is_uploaded: false });
-    Ok(contacts.into_keys().map(outdated).collect())
 }

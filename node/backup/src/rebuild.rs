@@ -2,6 +2,8 @@
 //! gets its initial Raft state. The process uses no clock or randomness, so every bootstrap node
 //! gets the same result.
 
+mod version_0_1;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,14 +15,13 @@ use proto::backup::{
     StoredAsset,
 };
 use proto::keys::{self, AuditId, Key};
-use proto::migration::RowConverter;
 use proto::row;
 use raft::AppliedState;
 use ring::digest::{Context, SHA256};
 use runtime::upgrade::SupportedLevels;
 use shard::state;
 use store::BlobStore;
-use store::tables::{Batch, KeyRange, RowSummary, Tables};
+use store::tables::{Batch, RowSummary, Tables};
 
 use super::Error;
 use super::layers::{Layers, SkippedChunk};
@@ -349,48 +350,6 @@ impl BackupReader<'_> {
             losses.add_file(&chunk.error, gap.describe(chunk.has_older_rows));
             losses.gaps.push(gap);
         }
-    }
-
-    /// Version 0.1 stores two ascending runs of rows: the conversations, then the users.
-    fn read_shard_of_0_1(&self, section: &GroupSection, sink: RowSink<'_>) -> Result<(), Error> {
-        let id = section.group;
-        let mut emit = |converted: Result<Vec<(Bytes, Bytes)>, proto::DecodeError>| {
-            let converted = converted.map_err(|error| self.damaged(error))?;
-            converted.into_iter().try_for_each(|(key, value)| sink(key, value))
-        };
-        let mut converter = RowConverter::default();
-        let mut last_key = Bytes::new();
-        let mut rows = 0;
-        let mut has_skipped = false;
-        for chunk in &section.chunks {
-            let read = match self.read_rows(chunk) {
-                // There is no index that would tell which rows the chunk had.
-                Err(error) if self.repo.skips(&error) => {
-                    let keys = KeyRange::new(Bytes::new(), keys::reserved_range().end);
-                    let chunk = SkippedChunk { error, keys, has_older_rows: false };
-                    for kind in [RowKind::Conversations, RowKind::Accounts, RowKind::Assets] {
-                        self.record_gap(section, kind, &chunk);
-                    }
-                    has_skipped = true;
-                    continue;
-                }
-                result => result?,
-            };
-            for (key, value) in read {
-                if key < last_key {
-                    converter = RowConverter::default();
-                }
-                last_key = key.clone();
-                rows += 1;
-                emit(converter.convert(key, value))?;
-            }
-        }
-        if rows != section.rows && !has_skipped {
-            return Err(
-                self.damaged(format!("group {id} has {rows} rows instead of {}", section.rows))
-            );
-        }
-        Ok(())
     }
 
     /// Re-encodes an asset record with new holders.

@@ -13,6 +13,7 @@
 
 mod peers;
 mod rows;
+mod version_0_1;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -233,7 +234,7 @@ fn tables_options(node: u64, cipher: Arc<DataCipher>) -> TablesOptions {
     TablesOptions {
         cipher: Some(cipher),
         layout: ROW_LAYOUT,
-        convert_rows: rows::convert_rows_of_0_1,
+        convert_rows: version_0_1::convert_rows,
         ..TablesOptions::for_node(node)
     }
 }

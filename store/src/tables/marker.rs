@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::Engine;
 use super::lsm::MANIFEST_FILE;
-use super::migration::OLD_ROWS_DIR;
+use super::version_0_1::OLD_ROWS_DIR;
 use crate::{FileLock, StoreError};
 
 /// The data format version: it covers the rows and the commands in the journal that produce them.

@@ -9,7 +9,7 @@ use super::lsm::LsmTables;
 use super::marker::{Marker, TablesDir};
 use super::pacer::Pacer;
 use super::sled::SledTables;
-use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, migration};
+use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, version_0_1};
 use crate::encryption::{DataCipher, EncryptedTables};
 use crate::{FsDisk, MemoryDisk, StoreError};
 
@@ -81,7 +81,7 @@ pub fn open_tables(
     }
     let marker = Marker { engine, encrypted: options.cipher.is_some() };
     let dir = Arc::new(TablesDir::claim(path.as_ref(), &marker)?);
-    migration::migrate(&dir, &marker, options)?;
+    version_0_1::migrate(&dir, &marker, options)?;
     open_engine(engine, &dir, options)
 }
 

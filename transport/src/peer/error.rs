@@ -5,7 +5,7 @@
 
 pub use crate::error::{Certainty, Retry};
 
-use super::IncarnationError;
+use super::{IncarnationError, UPGRADE_FROM_0_1};
 
 /// Error codes produced by the transport itself. Handlers define their own in addition.
 pub mod code {
@@ -25,12 +25,6 @@ pub mod code {
     /// [`IncarnationError::Duplicate`](super::IncarnationError::Duplicate). The call had no effect.
     pub const DUPLICATE: &str = "double";
 }
-
-/// What the operator is told when a node of version 0.1 meets a later one (decision 0092).
-pub const UPGRADE_FROM_0_1: &str = "Synod 0.1 cannot run in one cluster with a later version. \
-    To upgrade: (1) on version 0.1, run `synod backup now`, check the backup with \
-    `synod backup verify`, and copy it elsewhere; (2) stop all nodes; (3) install the new version \
-    on all of them; (4) start all nodes. The only way back is a backup that a node of 0.1 wrote";
 
 /// An error from a call to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_types::cluster::{ConnectionDirection, NodeStatus, PeerStatus};
 use common::output::{format_seconds, join_ids};
-use transport::peer::UPGRADE_FROM_0_1;
 
+use super::version_0_1::runs_0_1;
 use super::{ClusterStatus, Health, HealthProblem};
 
 /// A backup is too old after this many scheduled intervals.
@@ -13,7 +13,7 @@ const BACKUP_INTERVALS_MAX: u64 = 2;
 /// The interval that is assumed if none is scheduled: the default of `backup.every_seconds`.
 const BACKUP_INTERVAL_SECONDS: u64 = 24 * 60 * 60;
 
-fn degraded(description: String, next_step: String) -> HealthProblem {
+pub(super) fn degraded(description: String, next_step: String) -> HealthProblem {
     HealthProblem { health: Health::Degraded, description, next_step }
 }
 
@@ -21,10 +21,6 @@ fn degraded(description: String, next_step: String) -> HealthProblem {
 pub(super) fn name_all<T: ToString>(noun: &str, ids: &BTreeSet<T>) -> String {
     let ids: Vec<String> = ids.iter().map(T::to_string).collect();
     format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, join_ids(&ids))
-}
-
-fn runs_0_1(node: &NodeStatus) -> bool {
-    node.version.starts_with("0.1.")
 }
 
 impl ClusterStatus {
@@ -94,18 +90,6 @@ impl ClusterStatus {
             format!("zone {zone} holds a majority of the voters of {groups}: {effect} if it fails")
         };
         zones.into_iter().map(describe).collect()
-    }
-
-    /// Finds nodes of version 0.1 beside later ones. The two exchange no data (decision 0092).
-    fn incompatible_versions(&self) -> Option<HealthProblem> {
-        let (old, new): (Vec<_>, Vec<_>) = self.responding().partition(|node| runs_0_1(node));
-        if old.is_empty() || new.is_empty() {
-            return None;
-        }
-        let [old, new] =
-            [old, new].map(|nodes| name_all("node", &nodes.iter().map(|node| node.node).collect()));
-        let description = format!("version 0.1 runs on {old}, and a later one on {new}");
-        Some(degraded(description, UPGRADE_FROM_0_1.to_owned()))
     }
 
     /// Finds the nodes whose names others cannot resolve.

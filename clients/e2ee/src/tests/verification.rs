@@ -475,7 +475,7 @@ fn verification_of_version_0_1_pauses_and_its_devices_cannot_be_verified() {
     assert_eq!(world.safety_number(anna, "ben"), Err(IdentityError::NoIdentity));
     assert!(world.texts(ben).is_empty());
     world.change_trust(anna, |trust| trust.unverify(&user("ben"), 1));
-    world.change_trust(anna, |trust| trust.merge_legacy_entry(&user("ben")));
+    world.change_trust(anna, |trust| trust.merge_entry_of_0_1(&user("ben")));
     world.settle();
     assert_eq!(world.texts(ben), ["waits"]);
 }

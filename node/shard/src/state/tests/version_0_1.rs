@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use proto::keys;
-use proto::migration::RowConverter;
+use proto::version_0_1::RowConverter;
 
 use super::*;
 

@@ -1,0 +1,36 @@
+//! Converts the rows of a data directory that version 0.1 wrote, when the node first opens it.
+//!
+//! The store knows the files of that version, and `proto` knows its rows. This joins the two.
+
+use proto::version_0_1::RowConverter;
+use store::StoreError;
+use store::tables::{Row, RowView};
+
+pub(super) fn convert_rows(old: Box<dyn RowView>) -> Box<dyn RowView> {
+    Box::new(ConvertedRows { old, converter: RowConverter::default(), ready: Vec::new() })
+}
+
+struct ConvertedRows {
+    old: Box<dyn RowView>,
+    converter: RowConverter,
+    ready: Vec<Row>,
+}
+
+impl RowView for ConvertedRows {
+    fn next(&mut self) -> Result<Option<Row>, StoreError> {
+        while self.ready.is_empty()
+            && let Some((key, value)) = self.old.next()?
+        {
+            let converted = self.converter.convert(key, value);
+            // Not corruption: every replica would have this row, and all would give up their tables.
+            self.ready = converted.map_err(|error| StoreError::IncompatibleDirectory {
+                path: super::TABLES_DIR.to_owned(),
+                detail: format!(
+                    "a row of version 0.1 cannot be converted ({error}); the tables are unchanged, \
+                     so run version 0.1 and report this"
+                ),
+            })?;
+        }
+        Ok(self.ready.pop())
+    }
+}
