@@ -46,7 +46,7 @@ fn survivor_recovers_with_all_its_data_and_new_nodes_join() {
     let first_plan: Value = serde_json::from_str(&stdout(&plan())).expect("JSON");
     assert_eq!(first_plan["groups"].as_array().map(Vec::len), Some(5), "{first_plan}");
     assert!(
-        first_plan["groups"].as_array().into_iter().flatten().all(|g| g["furthest"]["node"] == 1)
+        first_plan["groups"].as_array().expect("a list").iter().all(|g| g["furthest"]["node"] == 1)
     );
     for extra_args in [&["--dry-run"][..], &[]] {
         let wrong = apply("another", extra_args);

@@ -334,7 +334,7 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
     let mut listed = 0;
     while let Some(next) = route {
         let page = inputs.send_bytes(User, &next, b"").await.json();
-        listed += page["conversations"].as_array().map_or(0, Vec::len);
+        listed += page["conversations"].as_array().expect("a page").len();
         route =
             page["next_after"].as_str().map(|after| format!("GET /v1/conversations?after={after}"));
     }

@@ -500,9 +500,15 @@ pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
         .expect("the future completes within the test timeout")
 }
 
-/// Returns the payload items of a live frame, a catch-up frame or a history page.
+/// Returns the payload items of a live frame, a catch-up frame or a history page. Other frames have
+/// none.
+///
+/// # Panics
+/// If it is the body of an HTTP error. A test that expects nothing must not pass on that.
 #[must_use]
 pub fn payload_items(frame: &Value) -> Vec<Value> {
+    let is_problem = frame["type"].as_str().is_some_and(|it| it.starts_with("urn:synod:problem:"));
+    assert!(frame.is_object() && !is_problem, "neither a frame nor a page: {frame}");
     let payload = |frame: &Value| frame["payload"].as_array().cloned().unwrap_or_default();
     let mut all = payload(frame);
     for message in frame["messages"].as_array().into_iter().flatten() {

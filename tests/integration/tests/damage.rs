@@ -92,7 +92,7 @@ async fn assert_repaired(cluster: &Cluster) {
     .await;
     for id in cluster.node_ids() {
         assert!(!cluster.open_tables(id).has_damage());
-        assert!(cluster.status(id).await["damaged"].as_array().is_none_or(Vec::is_empty));
+        assert_eq!(cluster.status(id).await["damaged"], serde_json::json!([]));
     }
 }
 

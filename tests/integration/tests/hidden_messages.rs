@@ -15,7 +15,9 @@ async fn send(chat: &mut ChatConnection, text: &str, mut item: Value) -> Value {
 async fn expect_soon(user: &RestClient, path: &str, holds: impl Fn(&Value) -> bool) {
     let request = format!("GET {path}");
     holds_after(Duration::from_secs(3), &request, async || {
-        holds(&user.call(&request, Value::Null).await.1)
+        let (status, body) = user.call(&request, Value::Null).await;
+        assert!(status < 500, "{request}: {body}");
+        holds(&body)
     })
     .await;
 }

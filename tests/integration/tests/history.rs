@@ -269,17 +269,17 @@ async fn third_party_cannot_read_a_direct_conversation() {
     let eve = cluster.create_user(3, "priv-eve").await;
     let stored = anna.open_chat().await.send_text_ok("priv-ben", "secret", "between us").await;
     let id = stored["canonicalId"].as_str().expect("an id");
+    assert_eq!(anna.history("priv-ben").await.len(), 1);
+    let conversation = id.rsplit_once('-').expect("a conversation and a seq").0;
+    let path = format!("/v1/conversations/{conversation}/messages");
+    let (status, problem) = eve.request_json("GET", &path, None).await;
+    assert_eq!((status, &problem["code"]), (404, &json!("no_such_conversation")), "{problem}");
     for other in ["priv-anna", "priv-ben"] {
         assert!(eve.history(other).await.is_empty(), "eve sees only her own conversations");
         for cursor in [id, "secret"] {
-            let page = eve
-                .request_json("GET", &format!("/messages/{other}?before_id={cursor}"), None)
-                .await
-                .1;
-            assert!(
-                payload_items(&page).is_empty(),
-                "a foreign message id reveals nothing: {page}"
-            );
+            let path = format!("/messages/{other}?before_id={cursor}");
+            let page = eve.request_ok("GET", &path, None).await;
+            assert_eq!(page["messages"], json!([]), "a foreign message id reveals nothing");
         }
     }
 }

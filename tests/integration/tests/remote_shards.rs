@@ -274,7 +274,7 @@ fn to_group(group: &str, text: &str) -> Value {
 }
 
 fn elements(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
+    list.as_array().unwrap_or_else(|| panic!("not a list: {list}")).iter()
 }
 
 fn has_text(text: &str) -> impl Fn(&Value) -> bool {

@@ -123,7 +123,10 @@ impl E2eeDevice {
 async fn wait_for_key_packages(account: &ExternalClient, devices: usize) {
     let path = format!("/v1/users/{}/key-packages", account.user);
     let count = async || {
-        account.request_ok("GET", &path, None).await["keyPackages"].as_array().map_or(0, Vec::len)
+        account.request_ok("GET", &path, None).await["keyPackages"]
+            .as_array()
+            .expect("a list")
+            .len()
     };
     wait_until("the key packages are published", async || count().await >= devices).await;
 }

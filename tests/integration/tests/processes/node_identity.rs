@@ -23,10 +23,8 @@ async fn externally_renewed_certificates_are_served_without_a_restart() {
     let new = std::fs::read(node_dir.join("client.pem")).expect("just written");
     let new = CertificateDer::from_pem_slice(&new).expect("PEM");
     // A node reloads its certificate files hourly and on each cluster config change.
-    let mut seconds = 600;
+    operator.ok("PATCH /v1/cluster/settings", json!({ "repair_after": 601 })).await;
     wait_until("the new certificate is served", async || {
-        seconds += 1;
-        operator.ok("PATCH /v1/cluster/settings", json!({ "repair_after": seconds })).await;
         served_certificate(&cluster, 1).await == new
     })
     .await;

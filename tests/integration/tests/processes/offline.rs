@@ -13,9 +13,47 @@ use tests::{Cluster, ExternalClient, with_timeout};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-const KILL_ROUNDS: u64 = 24;
-/// In every n-th round, no node is reachable.
-const OFFLINE_EVERY: u64 = 5;
+/// When a run of the device is killed. It queues and sends messages without a pause, and three
+/// messages wait for it at each start.
+#[derive(Clone, Copy)]
+enum Kill {
+    /// It has put this many messages into its outbox.
+    Queued(u64),
+    /// The same, in a run in which no node is reachable.
+    QueuedOffline(u64),
+    /// This many of its messages have been acknowledged.
+    Sent(u64),
+    /// It has received this many messages.
+    Received(u64),
+}
+
+/// The runs, in order. Each continues with the store that the last one has left.
+const KILLS: [Kill; 24] = [
+    Kill::Queued(1),
+    Kill::Sent(2),
+    Kill::Received(3),
+    Kill::Queued(22),
+    Kill::QueuedOffline(29),
+    Kill::Received(2),
+    Kill::Queued(3),
+    Kill::Sent(1),
+    Kill::Received(1),
+    Kill::QueuedOffline(24),
+    Kill::Sent(4),
+    Kill::Received(3),
+    Kill::Queued(5),
+    Kill::Sent(7),
+    Kill::QueuedOffline(19),
+    Kill::Queued(26),
+    Kill::Sent(3),
+    Kill::Received(1),
+    Kill::Queued(7),
+    Kill::QueuedOffline(14),
+    Kill::Received(3),
+    Kill::Queued(28),
+    Kill::Sent(2),
+    Kill::Received(2),
+];
 
 /// A running `crash_client` binary and its standard output.
 pub(crate) struct DeviceProcess {
@@ -88,8 +126,14 @@ impl CrashScenario {
         path
     }
 
-    /// Runs the process and kills it after it has printed `count` lines that start with `kind`.
-    async fn run_until_killed(&mut self, round: u64, online: bool, kind: &str, count: u64) {
+    /// Runs the process, and kills it when its output shows that the moment has come.
+    async fn run_until_killed(&mut self, round: usize, kill: Kill) {
+        let (kind, count) = match kill {
+            Kill::Queued(count) | Kill::QueuedOffline(count) => ("pending", count),
+            Kill::Sent(count) => ("sent", count),
+            Kill::Received(count) => ("received", count),
+        };
+        let online = !matches!(kill, Kill::QueuedOffline(_));
         let file = self.write_config(online);
         let name = format!("r{round:02}");
         let mut device = DeviceProcess::start(&["send", path_str(&file), &name]);
@@ -145,20 +189,12 @@ async fn killed_device_sends_pending_messages_exactly_once_in_order() {
         sent: BTreeSet::new(),
         received: Vec::new(),
     };
-    for round in 0..KILL_ROUNDS {
+    for (round, kill) in KILLS.into_iter().enumerate() {
         for index in 0..3 {
             chat.send_text_ok("off-anna", &format!("b{round:02}-{index}"), "from ben").await;
         }
-        let online = round % OFFLINE_EVERY != OFFLINE_EVERY - 1;
-        // Kill it at varying points while it enqueues, sends or receives.
-        match (online, round % 3) {
-            (true, 1) => scenario.run_until_killed(round, true, "sent", 1 + round % 7).await,
-            (true, 2) => scenario.run_until_killed(round, true, "received", 1 + round % 3).await,
-            (online, _) => {
-                scenario.run_until_killed(round, online, "pending", 1 + (round * 7) % 40).await
-            }
-        }
-        if !online {
+        scenario.run_until_killed(round, kill).await;
+        if matches!(kill, Kill::QueuedOffline(_)) {
             let output = DeviceProcess::run_to_completion(&[
                 "show",
                 path_str(&scenario.write_config(false)),
