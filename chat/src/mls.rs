@@ -1,6 +1,8 @@
 //! Payloads of end-to-end encrypted conversations. They are MLS (RFC 9420) messages that the
 //! cluster size-checks and orders but never parses. Keys change in *epochs*, and each epoch is
 //! started by a handshake, which is a message of the conversation.
+//!
+//! `docs/design/encryption.md` explains encryption and verification with an example.
 
 use serde::{Deserialize, Serialize};
 

@@ -7,6 +7,8 @@
 //!
 //! Three engines implement the [`Tables`] trait and share the conformance and crash test suites.
 //! The caller decides what a row means, which shard owns it and when to flush.
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 mod before_images;
 mod buffered;

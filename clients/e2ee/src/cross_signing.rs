@@ -2,6 +2,8 @@
 //! user's key packages say about both.
 //!
 //! They are specified in `docs/reference/end-to-end-encryption.md`.
+//!
+//! `docs/design/encryption.md` explains encryption and verification with an example.
 
 use chat::limits::KEY_PACKAGE_BYTES_MAX;
 use chat::{DeviceId, UserId};

@@ -1,4 +1,6 @@
 //! Decides what a device shows of the messages and changes that a node delivers.
+//!
+//! `docs/design/encryption.md` explains encryption and verification with an example.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! It tracks the MLS group of each conversation, and encrypts messages once it has the keys. The
 //! conversation's log orders the handshakes. The keyring's other methods are in `requests` (getting
 //! and changing keys), `incoming`, `verification` and `review`.
+//!
+//! `docs/design/encryption.md` explains encryption and verification with an example.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

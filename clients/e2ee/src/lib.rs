@@ -2,7 +2,8 @@
 //! and the cryptography of the key backup.
 //!
 //! Every client runs this crate, so each security rule is written once. The Rust client links it,
-//! and the TypeScript SDK runs it as WebAssembly (`clients/wasm`). The formats are in
+//! and the TypeScript SDK runs it as WebAssembly (`clients/wasm`). Read
+//! `docs/design/encryption.md` first, which explains the terms with an example. The formats are in
 //! `docs/reference/end-to-end-encryption.md`.
 //!
 //! # How a client uses it

@@ -3,6 +3,8 @@
 //!
 //! All of it belongs to users and is stored among the device's secrets, so nothing that a node does
 //! to a conversation's history changes it.
+//!
+//! `docs/design/encryption.md` explains encryption and verification with an example.
 
 mod version_0_1;
 

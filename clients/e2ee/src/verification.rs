@@ -1,5 +1,7 @@
 //! Applies the [`TrustStore`] to conversations: finds unapproved devices, pauses sending, and reads
 //! the key packages that may end a pause.
+//!
+//! `docs/design/encryption.md` explains encryption and verification with an example.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

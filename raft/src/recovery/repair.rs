@@ -9,6 +9,8 @@
 //! well, so that only the damage differs, and installs the rows. If entry 102 needs a damaged row,
 //! it stops before the batch of entries that has 102. The snapshot then also brings the effects of
 //! the entries up to 103, and those are skipped afterwards.
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 use std::time::Duration;
 

@@ -17,6 +17,8 @@
 //! as they should be, so three replicas that are each damaged in a different place repair each other.
 //! If the receiver only lacks rows that were added there later, the sender may still have those in a
 //! newer file: see [`DifferenceSender::added_rows`].
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;

@@ -20,6 +20,8 @@
 //!
 //! One lock serializes all changes. Each writes new files and then replaces the manifest, so a
 //! crash leaves the old or the new state. Readers never take that lock.
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 mod block;
 mod checkpoint;

@@ -2,6 +2,8 @@
 //!
 //! Both write at most one file in a step, and leave out every entry that a newer run replaces. So a
 //! new file holds no erased content.
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 use std::ops::Range;
 

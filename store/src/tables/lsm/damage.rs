@@ -19,6 +19,8 @@
 //! the manifest. They are repaired from there, right after step 3.
 //!
 //! Each step is one change of the manifest, so a crash leaves the state before or after it.
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 use std::sync::Arc;
 

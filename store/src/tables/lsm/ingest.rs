@@ -2,6 +2,8 @@
 //!
 //! Each key is looked up first. For a new key that costs a few filter probes. For a known one it
 //! yields the value that is replaced, and so keeps the summaries and each file's garbage current.
+//!
+//! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
