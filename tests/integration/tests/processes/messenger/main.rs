@@ -61,10 +61,17 @@ impl World {
         Messenger::with_token(self.options(device), user, token).await.expect("it starts")
     }
 
-    /// Starts a device, and waits until it has caught up.
+    /// Starts a device, and waits until it has caught up and its user has a key package. Nobody can
+    /// encrypt for a user before that.
     async fn device(&self, device: &str) -> Messenger {
         let messenger = self.start_device(device).await;
         watch_until(&mut messenger.watch_connection(), is_caught_up).await;
+        let user = device.split('.').next().expect("a user");
+        let path = format!("/v1/users/{user}/key-packages");
+        tests::wait_until("a key package is published", async || {
+            self.backend.as_user(user).get(&path).await["keyPackages"][0].is_object()
+        })
+        .await;
         messenger
     }
 
