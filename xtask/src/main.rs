@@ -7,6 +7,7 @@
 mod bindings;
 mod deploy;
 mod dist;
+mod docs;
 mod edges;
 mod examples;
 mod external_clients;
@@ -54,8 +55,7 @@ enum Task {
         /// external tools.
         #[arg(long)]
         quick: bool,
-        /// Skip clippy and rustdoc, which compile the workspace, for example if clippy already runs
-        /// as part of the test build.
+        /// Skip clippy, for example if it already runs as part of the test build.
         #[arg(long)]
         no_clippy: bool,
     },
@@ -72,6 +72,10 @@ enum Task {
     /// They are written to `target/dist`, with the binary of `pgo`. Needs Node.js, pip and `dpkg-dev`;
     /// other tools are installed under `target`.
     Dist,
+    /// Build the documentation website into `target/docs/site`. A broken link fails the build.
+    ///
+    /// Needs Node.js and micromamba; mdBook is installed under `target`.
+    Docs,
     /// Build the binary that is shipped, `target/pgo/synod`, with profile-guided optimisation.
     ///
     /// It is compiled twice. Needs `rustup component add llvm-tools`, or `LLVM_PROFDATA`.
@@ -209,6 +213,7 @@ fn main() -> ExitCode {
         }
         Task::Bindings(action) => bindings::run(action),
         Task::Dist => dist::run(),
+        Task::Docs => docs::run(),
         Task::Pgo => pgo::run(),
         Task::Edges => report("edges", &edges::check(&SourceTree::read())),
         Task::Jepsen { arguments } => return jepsen::run(&arguments),
@@ -246,8 +251,8 @@ fn verify(quick: bool, no_clippy: bool) -> bool {
         passed &= lint::check_javascript();
         if !no_clippy {
             passed &= lint::check_clippy();
-            passed &= lint::check_docs();
         }
+        passed &= lint::check_docs();
         passed &= lint::check_dependencies();
     }
     passed

@@ -17,7 +17,7 @@ use crate::{paths, subprocess, upgrade};
 /// The name of each step, and its arguments to `cargo`. These may follow one `VARIABLE=value`.
 ///
 /// A step that starts with `synod` runs the shipped binary instead. One that starts with `./` is a script.
-const STEPS: [(&str, &str); 27] = [
+const STEPS: [(&str, &str); 26] = [
     ("dist", "xtask dist"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -46,8 +46,6 @@ const STEPS: [(&str, &str); 27] = [
     ("bindings", "xtask bindings test kotlin python swift --built target/pgo"),
     ("s3", "xtask s3"),
     ("wasm", "xtask wasm --compare"),
-    // Unlike in CI, with rustdoc.
-    ("verify", "xtask verify"),
     ("package", "./deploy/debian/try.sh"),
     ("image-and-compose", "./deploy/container/try.sh"),
     ("chart", "./deploy/helm/try.sh"),
