@@ -28,7 +28,7 @@ jobs:
       - uses: gradle/actions/setup-gradle@v4
         with:
           gradle-version: "8.14"
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: source .ci/toolchain
       - run: rustup target add aarch64-linux-android armv7-linux-androideabi x86_64-linux-android
       - run: cargo install --locked cargo-ndk
       - name: Generate the bindings
@@ -54,7 +54,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: source .ci/toolchain
       - name: Generate the bindings
         run: cargo xtask bindings build
       - run: clients/swift/build-xcframework.sh

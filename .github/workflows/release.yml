@@ -20,7 +20,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
-      - run: rustup toolchain install 1.95 --profile minimal --component llvm-tools && rustup default 1.95
+      - run: source .ci/toolchain && rustup component add llvm-tools
       - run: cargo xtask dist
       - name: Check that the tag names this version
         run: test "v$(target/pgo/synod --version | cut -d' ' -f2)" = "$GITHUB_REF_NAME"

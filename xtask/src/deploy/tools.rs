@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use crate::paths;
 
 const UNIT: &str = "deploy/systemd/synod.service";
-const WORKFLOW: &str = ".github/workflows/release.yml";
+const WORKFLOWS: &str = ".github/workflows";
 const CHART: &str = "deploy/helm/synod";
 /// The highest acceptable exposure score from `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "20";
@@ -61,11 +61,13 @@ pub(crate) fn run_external_checks() -> bool {
         );
     }
     if is_installed("actionlint") {
-        let workflow = root.join(WORKFLOW);
-        let workflow = workflow.to_str().expect("the path is valid UTF-8");
-        passed &= run_tool("release workflow", "actionlint", &[workflow]);
+        let files =
+            std::fs::read_dir(root.join(WORKFLOWS)).expect("the directory exists").flatten();
+        let files = Vec::from_iter(files.map(|file| file.path().display().to_string()));
+        let files = Vec::from_iter(files.iter().map(String::as_str));
+        passed &= run_tool("workflows", "actionlint", &files);
     } else {
-        println!("skipped: release workflow (actionlint is not installed)");
+        println!("skipped: workflows (actionlint is not installed)");
     }
     passed
 }
