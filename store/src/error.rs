@@ -131,24 +131,6 @@ pub enum StoreError {
     Closed,
 }
 
-/// Whether a failed operation is known to have had no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteCertainty {
-    /// Nothing was written.
-    Definite,
-    /// The data may or may not be on disk; only recovery can tell.
-    Unknown,
-}
-
-/// Whether a failed operation may be retried.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RetryAdvice {
-    /// Not in this process.
-    Never,
-    /// Later, once disk space has been freed or the damaged rows have been repaired.
-    Later,
-}
-
 impl StoreError {
     /// Wraps an I/O error on `file`. A full disk or an exceeded quota becomes [`StoreError::Full`].
     #[must_use]
@@ -198,25 +180,5 @@ impl StoreError {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. })
-    }
-
-    /// Returns whether the failed operation definitely had no effect.
-    #[must_use]
-    pub fn certainty(&self) -> WriteCertainty {
-        match self {
-            Self::Io { .. } | Self::Poisoned { .. } | Self::Engine { .. } => {
-                WriteCertainty::Unknown
-            }
-            _ => WriteCertainty::Definite,
-        }
-    }
-
-    /// Returns whether the operation may be retried in this process.
-    #[must_use]
-    pub fn retry_advice(&self) -> RetryAdvice {
-        match self {
-            Self::Full { .. } | Self::Damaged { .. } => RetryAdvice::Later,
-            _ => RetryAdvice::Never,
-        }
     }
 }

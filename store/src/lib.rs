@@ -45,7 +45,7 @@ pub mod tables;
 pub use blobs::{Blob, BlobDirs, BlobStore, FsBlobDirs, SingleBlobDir};
 pub use disk::{Disk, ExecutionMode, FileLock, FsDisk, MemoryDisk};
 pub use encryption::{DataCipher, EncryptedTables, Entropy, KeyId, NodeKey, SystemEntropy};
-pub use error::{RetryAdvice, StoreError, WriteCertainty};
+pub use error::StoreError;
 pub use journal::{
     CompletionCallback, GroupLog, GroupLogSummary, GroupState, Journal, JournalConfig,
     JournalStats, JournalSummary, LogPosition, LogRecord, RecordCipher, RetirementState,
