@@ -85,7 +85,7 @@ fn most_held(config: &ClusterConfig, zones: u64) -> f64 {
     held.fold(0.0, f64::max)
 }
 
-fn print_figures(history: &str, config: &ClusterConfig, zones: u64) {
+fn print_statistics(history: &str, config: &ClusterConfig, zones: u64) {
     let (nodes, shards) = (config.nodes.len(), config.shards.len());
     let (led, held) = (most_led(config), most_held(config, zones));
     println!(
@@ -94,7 +94,7 @@ fn print_figures(history: &str, config: &ClusterConfig, zones: u64) {
 }
 
 fn assert_balanced(history: &str, config: &ClusterConfig, zones: u64) {
-    print_figures(history, config, zones);
+    print_statistics(history, config, zones);
     assert!(most_led(config) <= LED_MAX, "a node leads too much");
     assert!(most_held(config, zones) <= HELD_MAX, "a node holds too much");
     check_converged(config).expect("the voters are placed correctly");
@@ -135,7 +135,7 @@ fn cluster_of_any_size_becomes_balanced_when_its_feature_level_rises() {
         let mut old = form(3, zones);
         while old.nodes.len() < NODES_MAX {
             old = settle(&add_node(old, zones));
-            print_figures("grown by 0.2", &old, zones);
+            print_statistics("grown by 0.2", &old, zones);
             assert_eq!(old.shards.len(), old.nodes.len(), "no split for balance before that");
             let upgraded = settle(&upgrade(old.clone()));
             assert_balanced("upgraded", &upgraded, zones);
@@ -143,7 +143,7 @@ fn cluster_of_any_size_becomes_balanced_when_its_feature_level_rises() {
         }
         while old.nodes.len() > 3 {
             old = remove_oldest_node(old);
-            print_figures("shrunk by 0.2", &old, zones);
+            print_statistics("shrunk by 0.2", &old, zones);
             assert_balanced("upgraded", &settle(&upgrade(old.clone())), zones);
         }
     }

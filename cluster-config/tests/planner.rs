@@ -391,7 +391,7 @@ fn replica_counts(config: &ClusterConfig) -> Vec<usize> {
 }
 
 #[test]
-fn full_node_gives_its_replicas_only_to_nodes_with_room() {
+fn full_node_gives_its_replicas_only_to_nodes_with_space() {
     let full = with_node(bootstrap(&uniform_nodes(3), 4, 3), 1, |it| it.capacity = Capacity::Full);
     let limited = with_node(full, 4, |it| it.capacity = Capacity::Limited);
     assert_eq!(replica_counts(&converge(limited.clone()).0), [4, 4, 4, 0]);

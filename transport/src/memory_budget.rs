@@ -84,7 +84,7 @@ struct Charge {
 
 impl Charge {
     /// Returns whether this charge may grow by `more` bytes.
-    fn has_room(&self, usage: &BudgetUsage, more: usize, with_headroom: bool) -> bool {
+    fn has_space(&self, usage: &BudgetUsage, more: usize, with_headroom: bool) -> bool {
         let MemoryBudget { total_max, share_max, .. } = self.budget;
         let headroom = |max: usize| if with_headroom { max / HEADROOM_DIVISOR } else { 0 };
         let fits = |used: usize, max: usize| used + more <= max.saturating_add(headroom(max));
@@ -131,7 +131,7 @@ impl ClientMemory {
     pub fn is_within_budget(&self) -> bool {
         self.0.as_ref().is_none_or(|charge| {
             let charge = charge.lock();
-            charge.has_room(&charge.budget.usage.lock(), 0, false)
+            charge.has_space(&charge.budget.usage.lock(), 0, false)
         })
     }
 
@@ -167,13 +167,13 @@ impl MemoryReservation {
     /// Resizes the reservation to `bytes`. Returns false and changes nothing if that would exceed a
     /// limit. Shrinking always succeeds.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
-        self.resize_if(bytes, |charge, usage, more| charge.has_room(usage, more, false))
+        self.resize_if(bytes, |charge, usage, more| charge.has_space(usage, more, false))
     }
 
     /// Like [`Self::try_resize`], but may exceed each limit by a quarter. That headroom is kept for
     /// the results of work that cannot be undone.
     pub(crate) fn try_resize_with_headroom(&mut self, bytes: usize) -> bool {
-        self.resize_if(bytes, |charge, usage, more| charge.has_room(usage, more, true))
+        self.resize_if(bytes, |charge, usage, more| charge.has_space(usage, more, true))
     }
 
     fn resize_if(

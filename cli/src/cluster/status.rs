@@ -780,8 +780,8 @@ mod tests {
                 NodeStatus { zone_majorities: vec![majority], ..node(1, &[(0, 1, Some(1))], true) };
             let cluster = cluster_of(vec![node], false);
             assert_eq!(cluster.health(), health);
-            let said = if avoidable { cluster.reasons() } else { cluster.warnings() };
-            assert!(said[0].0.starts_with("zone a holds a majority of the voters of group 0"));
+            let messages = if avoidable { cluster.reasons() } else { cluster.warnings() };
+            assert!(messages[0].0.starts_with("zone a holds a majority of the voters of group 0"));
         }
     }
 

@@ -77,7 +77,7 @@ fn find_balancing_move(
         let limit = loads.receiver_limit(*out);
         let is_below_limit = |id: NodeId, more: u128| loads.load(id, more) < limit;
         let receivers =
-            ready.iter().filter(|id| !roles.givers.contains(*id) && loads.has_room(**id));
+            ready.iter().filter(|id| !roles.givers.contains(*id) && loads.has_space(**id));
         for id in receivers.filter(|id| is_below_limit(**id, smallest)) {
             let can_swap = |group: &&GroupId| {
                 let current = &desired[*group];

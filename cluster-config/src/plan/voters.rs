@@ -102,7 +102,7 @@ impl<'a> NodeLoads<'a> {
     }
 
     /// Returns whether the ready node `id` may get a replica that could also stay where it is.
-    pub(super) fn has_room(&self, id: NodeId) -> bool {
+    pub(super) fn has_space(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         node.capacity == Capacity::Available && !node.cannot_receive()
     }
@@ -125,7 +125,7 @@ impl<'a> NodeLoads<'a> {
     /// Returns each pair of a voter in `to` and another node that has room.
     fn swaps(&self, to: &BTreeSet<NodeId>) -> impl Iterator<Item = (NodeId, NodeId)> {
         to.iter().flat_map(move |out| {
-            let free = self.ready().filter(move |id| !to.contains(id) && self.has_room(*id));
+            let free = self.ready().filter(move |id| !to.contains(id) && self.has_space(*id));
             free.map(move |id| (*out, id))
         })
     }

@@ -32,7 +32,7 @@ pub async fn finish_repairs(meta: MetaClient, shards: Shards, backups: BackupSer
         if !config.is_repairing() || !meta.is_leader() {
             continue;
         }
-        if let Err(problem) = mend_all(&config, &shards).await {
+        if let Err(problem) = reconcile_references(&config, &shards).await {
             tracing::debug!(detail = problem.detail, "a repair waits for a shard");
             continue;
         }
@@ -44,7 +44,7 @@ pub async fn finish_repairs(meta: MetaClient, shards: Shards, backups: BackupSer
     }
 }
 
-async fn mend_all(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem> {
+async fn reconcile_references(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem> {
     // Fails until every shard serves.
     for shard in config.shards.values() {
         let barrier = shards.router().read_barrier(shard.slots.start).await;
@@ -59,8 +59,10 @@ async fn mend_all(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem
         references.retain(|reference| reference.slots().into_iter().any(is_repaired));
         references.dedup();
         for chunk in references.chunks(CONCURRENCY) {
-            try_join_all(chunk.iter().cloned().map(|reference| mend(config, shards, reference)))
-                .await?;
+            try_join_all(
+                chunk.iter().cloned().map(|reference| reconcile(config, shards, reference)),
+            )
+            .await?;
         }
     }
     Ok(())
@@ -71,7 +73,7 @@ fn repair_of(config: &ClusterConfig, slot: u16) -> Option<Repair> {
 }
 
 /// A refusal is final, such as that of a deleted user, and so is not an error.
-async fn mend(
+async fn reconcile(
     config: &ClusterConfig,
     shards: &Shards,
     reference: Reference,

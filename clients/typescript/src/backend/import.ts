@@ -41,8 +41,8 @@ export function emptyResult(): ImportResult {
 export function addPart(total: ImportResult, part: PartResult, linesBefore: number): void {
   for (const key of Object.keys(NO_COUNTS) as (keyof typeof NO_COUNTS)[])
     total[key] += part[key] ?? 0
-  const room = CHANGED_LINES_MAX - total.changedLines.length
-  for (const changed of part.changedLines?.slice(0, room) ?? [])
+  const remaining = CHANGED_LINES_MAX - total.changedLines.length
+  for (const changed of part.changedLines?.slice(0, remaining) ?? [])
     total.changedLines.push({ ...changed, line: linesBefore + changed.line })
 }
 

@@ -360,8 +360,8 @@ export class Keys {
       if (!row || row.state === 'plaintext') return change
       if (what.kind === 'edited' && isEncryptedAt(row, what.seq))
         return { ...change, what: { kind: 'edited', seq: what.seq } }
-      const hasRoom = this.keyring.isReady || this.#memberChanges.length < WAITING_CHANGES_MAX
-      if ((what.kind === 'added' || what.kind === 'removed') && hasRoom)
+      const hasSpace = this.keyring.isReady || this.#memberChanges.length < WAITING_CHANGES_MAX
+      if ((what.kind === 'added' || what.kind === 'removed') && hasSpace)
         this.#memberChanges.push({
           conversation,
           number,

@@ -224,9 +224,9 @@ impl RemoteEventPoller {
         }
         let groups = subscription.groups.iter();
         let min_indexes = groups.map(|group| (*group, self.topology.min_index(*group))).collect();
-        let room = USER_CHANGES_MAX - subscription.unconfirmed_changes.len();
-        let changes = subscription.unsent_users.take(room);
-        let has_all_users = changes.len() < room;
+        let remaining = USER_CHANGES_MAX - subscription.unconfirmed_changes.len();
+        let changes = subscription.unsent_users.take(remaining);
+        let has_all_users = changes.len() < remaining;
         subscription.unconfirmed_changes.extend(changes);
         let user_changes = Vec::from_iter(subscription.unconfirmed_changes.clone());
 

@@ -1,4 +1,4 @@
-<!-- The cluster at a glance: its health with the reasons, key figures, the shard map and the traffic. -->
+<!-- The cluster at a glance: its health with the reasons, key metrics, the shard map and the traffic. -->
 <script lang="ts">
   import { leaderOf } from '../health'
   import type { Model } from '../model.svelte'
@@ -47,7 +47,7 @@
           <p class="soft">{t('overview.noFindings')}</p>
         {/if}
       </section>
-      <dl class="figures">
+      <dl class="metrics">
         {@render share(
           t('overview.nodes'),
           nodes.filter(({ alive }) => alive).length,
@@ -112,14 +112,14 @@
     align-items: baseline;
     gap: 0.7rem;
   }
-  .figures {
+  .metrics {
     display: grid;
     grid-template-columns: repeat(3, 1fr);
     align-self: start;
     gap: 0.6rem;
     margin: 0;
   }
-  .figures .card {
+  .metrics .card {
     align-content: space-between;
     gap: 0.1rem;
     padding: 0.7rem 0.9rem;
@@ -132,7 +132,7 @@
     white-space: nowrap;
   }
   @media (max-width: 32rem) {
-    .figures {
+    .metrics {
       grid-template-columns: repeat(2, 1fr);
     }
   }

@@ -92,7 +92,7 @@ async function open(name, conversations, options) {
   })
   await page.evaluate(() => {
     new MutationObserver(() => {
-      globalThis.saidEmpty ||= document.body.textContent.includes('No conversations yet')
+      globalThis.showedEmpty ||= document.body.textContent.includes('No conversations yet')
     }).observe(document.body, { childList: true, subtree: true })
   })
   await person.signIn()
@@ -123,7 +123,7 @@ scenario(
     assert.equal(lists().length, 2, String(requests))
     assert.ok(requests.length <= 2 * small.requests.length, `${requests} against ${small.requests}`)
     assert.ok((await rows.count()) <= RENDERED_MAX)
-    assert.equal(await page.evaluate(() => globalThis.saidEmpty), false)
+    assert.equal(await page.evaluate(() => globalThis.showedEmpty), false)
 
     requests.length = 0
     proxy.dropConnections()

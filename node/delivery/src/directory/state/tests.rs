@@ -238,7 +238,7 @@ enum Step {
     /// The homes become this node and the next two. Only some nodes learn of it at once.
     Move {
         first: u64,
-        told: u64,
+        notified: u64,
     },
     Settle,
 }
@@ -256,7 +256,7 @@ fn step() -> impl Strategy<Value = Step> {
             10 => Step::Release,
             11..=12 if node != other => Step::Close { node, peer: other },
             13 => Step::Restart(node),
-            14 => Step::Move { first: node, told: other },
+            14 => Step::Move { first: node, notified: other },
             _ => Step::Settle,
         },
     )
@@ -298,9 +298,9 @@ proptest! {
                     held.retain(|(from, to, _)| *from != node && *to != node);
                     cluster.restart(node);
                 }
-                Step::Move { first, told } => {
+                Step::Move { first, notified } => {
                     cluster.homes = (0..3).map(|it| NodeId((first + it) % NODES + 1)).collect();
-                    (1..=told).for_each(|node| cluster.tell_placement(node));
+                    (1..=notified).for_each(|node| cluster.tell_placement(node));
                 }
                 Step::Settle => cluster.end_handovers(),
             }
