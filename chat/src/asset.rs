@@ -112,16 +112,18 @@ pub struct Asset {
     pub created_at: Timestamp,
     /// The holders that store the bytes.
     pub holders: BTreeSet<Holder>,
-    /// The conversations the asset is granted to, each with the highest grant epoch that a grant to it
-    /// carried.
+    /// The conversations that have been granted access to the asset. Each maps to the highest grant
+    /// epoch of the `Grant` commands for that conversation.
     pub grants: BTreeMap<ConversationId, GrantEpoch>,
     /// The numbers of the open reports that keep the asset from being deleted.
     pub holds: BTreeSet<u64>,
-    /// Its owner has deleted it. Only moderators can read it, and it goes with its last hold.
+    /// Whether the owner deleted the asset while an open report was listed in `holds`. Only
+    /// moderators can read a withdrawn asset. It is deleted when its last hold is removed.
     pub withdrawn: bool,
 }
 
-/// Further reports of an asset are not recorded in [`Asset::holds`].
+/// The maximum size of [`Asset::holds`]. Once an asset has this many holds, further reports are not
+/// recorded there.
 const HOLDS_MAX: usize = 1024;
 
 impl Asset {
@@ -159,13 +161,15 @@ pub enum AssetCommand {
         /// The conversation's grant epoch, as last seen by the proposer.
         grant_epoch: GrantEpoch,
     },
-    /// Revokes the grant of a conversation in which no message refers to the asset, unless the
-    /// grant has been renewed since.
+    /// Revokes a conversation's access to the asset after a scan found no message in that
+    /// conversation that refers to the asset. Does nothing if the grant has been renewed since the
+    /// scan began.
     Revoke {
         /// The conversation that loses access.
         conversation: ConversationId,
-        /// Only a grant of a lower epoch is revoked. The conversation's grant epoch was raised to this
-        /// value before its messages were scanned.
+        /// The grant is revoked only if its epoch is lower than this value. The conversation's
+        /// grant epoch was raised to this value before its messages were scanned for references to
+        /// the asset.
         below: GrantEpoch,
     },
     /// Records an additional holder of the bytes.
@@ -177,7 +181,7 @@ pub enum AssetCommand {
     SetHold {
         /// The report's number.
         report: u64,
-        /// Whether it holds the asset.
+        /// `true` adds the report's hold on the asset, and `false` removes it.
         is_held: bool,
     },
     /// Deletes the record if it has no grants or holds, and is old enough.
@@ -185,7 +189,8 @@ pub enum AssetCommand {
         /// The record must have been created before this time.
         created_before: Timestamp,
     },
-    /// Deletes the record whatever its grants, or withdraws it if it is held. Messages that refer to the asset stay.
+    /// Deletes the record even if it has grants. If an open report prevents the deletion, marks the
+    /// asset as withdrawn instead. Messages that refer to the asset are not deleted.
     DeleteByOwner {
         /// The requesting user, who must be the owner.
         by: UserId,
@@ -197,7 +202,8 @@ pub enum AssetCommand {
 pub struct AssetApplyResult {
     /// The response to the proposer.
     pub outcome: Outcome,
-    /// Whether the record changed. If it no longer exists, its row must be deleted.
+    /// Whether the record changed. If the command deleted the record, the caller must delete its
+    /// row.
     pub changed: bool,
 }
 
@@ -325,8 +331,10 @@ fn grant(
     accepted(at)
 }
 
-/// Removes the grant unless it was renewed at or above `below`: a message that the scan did not see
-/// may rely on a renewed grant.
+/// Removes the conversation's grant if the grant's epoch is lower than `below`.
+///
+/// A grant with an epoch of `below` or more has been renewed, and is kept. It may belong to a new
+/// message that the scan for references to the asset did not see.
 fn revoke(asset: &mut Asset, at: Timestamp, id: ConversationId, below: GrantEpoch) -> Outcome {
     if asset.grants.get(&id).is_some_and(|granted| *granted < below) {
         asset.grants.remove(&id);

@@ -57,8 +57,8 @@ pub struct Chain(#[serde(with = "serde_bytes")] pub [u8; 32]);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
-/// 128 random bits that hide a message's content in its digest. All zero means absent: not yet
-/// assigned, erased, or withheld.
+/// 128 random bits that are hashed into a message's digest, so that the digest does not reveal the
+/// content. All zeros means that the salt is not yet assigned, has been erased, or is withheld.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Salt(#[serde(with = "serde_bytes")] pub [u8; 16]);
 
@@ -151,8 +151,11 @@ impl Digest {
         Self(hash.finalize())
     }
 
-    /// Computes the digest that identifies retries of an edit, deletion or reaction. It excludes
-    /// the content of an edit. That of a reaction would confirm a guess, and must not be stored.
+    /// Computes the digest that identifies retries of an edit, deletion or reaction. The content of
+    /// an edit is not hashed.
+    ///
+    /// The digest of a reaction must not be stored, because it could be used to confirm a guess at
+    /// the reaction.
     pub fn from_op(seq: Seq, op: &MessageOp) -> Self {
         let (kind, reaction) = match op {
             MessageOp::Edit(_) => (1, ""),
@@ -249,7 +252,7 @@ mod tests {
     }
 
     /// The expected values were computed by an independent implementation of the canonical form.
-    /// Clients verify histories with it, so it must never change.
+    /// Clients use the canonical form to verify histories, so it must never change.
     #[test]
     fn canonical_form_matches_golden_values() {
         let message = message();

@@ -93,8 +93,8 @@ pub enum ChangeKind {
     },
     /// The group's permissions, tags or avatar changed. Clients read the group again.
     Updated,
-    /// A message was pinned or unpinned. A pin also ends, without such a change, when its message is deleted
-    /// or expires.
+    /// A message was pinned or unpinned. A message is also unpinned when it is deleted or expires,
+    /// but no `Pinned` change is recorded in that case.
     Pinned {
         /// The message.
         seq: Seq,
@@ -135,8 +135,9 @@ impl ChangeKind {
 
 /// The accumulated edits, deletion and reactions of one message, stored beside the original.
 ///
-/// `text` and `metadata` have their own rows. Readers get them, but a patch that is prefetched for a
-/// command that does not need them, such as a reaction, lacks them even if [`Self::is_edited`].
+/// `text` and `metadata` are stored in separate rows. A patch that is returned to a reader includes
+/// them. A patch that is prefetched for a command that does not need them, such as a reaction,
+/// omits them even if [`Self::is_edited`] is true.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagePatch {
     /// The current text, if an edit has replaced it and the message is not deleted.
@@ -153,8 +154,8 @@ pub struct MessagePatch {
     pub deleted: Option<ChangeNumber>,
     /// The current reaction of each user.
     pub reactions: BTreeMap<UserId, Reaction>,
-    /// The number of messages with content in the thread that this one starts. No change affects it;
-    /// the shard derives it from the messages.
+    /// The number of messages that still have content in the thread that this message starts. The
+    /// shard derives this count from the messages, not from the change log.
     pub replies: u64,
 }
 
@@ -173,13 +174,14 @@ impl MessagePatch {
         self.text.is_some() || (!self.edits.is_empty() && self.deleted.is_none())
     }
 
-    /// Returns the reaction that `change` has set, if it is still its author's current one.
+    /// Returns the reaction that `change` set, or `None` if the user who made the change has since
+    /// replaced or removed that reaction.
     pub fn reaction_set_by(&self, change: &Change) -> Option<&str> {
         let current = self.reactions.get(&change.by)?;
         (current.change == change.number).then_some(current.text.as_str())
     }
 
-    /// Makes `body`, as it was sent, read as it does after the edits.
+    /// Applies the edits to `body`, which must be the body as it was originally sent.
     pub fn apply_to(&self, body: &mut Body) {
         let MetadataEdit { custom, mentions } = self.metadata.clone();
         body.text = self.text.clone().unwrap_or_else(|| std::mem::take(&mut body.text));
@@ -251,8 +253,8 @@ pub struct MessageEdit {
     pub text: Option<String>,
     /// The other fields.
     pub metadata: MetadataEdit,
-    /// Set only in log entries of 0.1, which store and charge the text and the given fields even if
-    /// they do not change.
+    /// If set, the text and the given fields are stored and charged to the quota even if the edit
+    /// does not change them. Set only in log entries written by version 0.1.
     pub stores_unchanged: bool,
 }
 
@@ -269,7 +271,8 @@ pub struct MetadataEdit {
     /// The application's data; `Some(None)` removes it.
     #[serde(with = "nested_option")]
     pub custom: Option<Option<CustomData>>,
-    /// The mentioned users. A stored edit has only those who were members when it was accepted.
+    /// The mentioned users. A stored edit lists only the users who were members when the edit was
+    /// accepted.
     pub mentions: Option<BTreeSet<UserId>>,
 }
 
@@ -293,7 +296,7 @@ mod nested_option {
 }
 
 impl MetadataEdit {
-    /// Returns whether it keeps every field.
+    /// Returns whether the edit leaves all of these fields unchanged.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -336,7 +339,8 @@ pub struct ChangeWriteSet {
     pub dedup: Option<ChangeDedupRecord>,
     /// The target message's new patch, if the change is an edit, a deletion or a reaction.
     pub patch: Option<MessagePatch>,
-    /// For an edit: its text is the one that the message had before, and must not be stored again.
+    /// For an edit: whether the text is the same as before the edit. If so, the text must not be
+    /// stored again.
     pub keeps_text: bool,
     /// For a deletion: the message without its content, which replaces the stored row.
     pub erased_message: Option<Arc<Message>>,

@@ -17,7 +17,9 @@ use crate::tag::Tag;
 use crate::target::{MessageHeader, PatchSummary};
 
 /// A command to a conversation. `by`, `sender` and `user` were authenticated before the command was
-/// proposed. A group's own id as `by` [stands for the backend](crate::ConversationHead::is_backend),
+/// proposed.
+///
+/// If `by` is the group's own id, it [stands for the backend](crate::ConversationHead::is_backend),
 /// which may do everything. What a user may do follows from their [permissions](crate::Permission).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -27,7 +29,8 @@ pub enum Command {
         group: GroupId,
         /// The display name.
         name: String,
-        /// The creator, who becomes the owner. The group's own id makes it a managed group, which has none.
+        /// The creator, who becomes the owner. If this is the group's own id, the group is created
+        /// as a managed group, which has no owner.
         owner: UserId,
         /// The other initial members; may include the owner.
         members: BTreeSet<UserId>,
@@ -37,9 +40,10 @@ pub enum Command {
         passive: bool,
         /// The application's own data.
         custom: Option<CustomData>,
-        /// Set if the group is a channel, to who may post in it.
+        /// Who may post, if the group is a channel. `None` for other groups.
         channel: Option<Posting>,
-        /// Who chose the id, if that decides whether history may be imported. The shard stores it.
+        /// Who chose the group's id. This is set only for groups in which the origin of the id
+        /// decides whether history may be imported. The shard stores the value.
         origin: Option<crate::GroupOrigin>,
         /// Its permissions, tags and avatar.
         settings: GroupSettings,
@@ -50,8 +54,10 @@ pub enum Command {
         by: UserId,
         /// The users to add.
         members: BTreeSet<UserId>,
-        /// Set if a user adds them: they start as [passive](crate::Member::passive), and none of
-        /// them may have left the group. Unset if the application's backend does.
+        /// `true` if a user adds the members, and `false` if the application's backend does.
+        ///
+        /// Members added by a user start as [passive](crate::Member::passive). A user cannot add
+        /// someone who has left the group before.
         passive: bool,
     },
     /// Removes a member from a group. A member leaves by removing themselves.
@@ -104,14 +110,17 @@ pub enum Command {
     },
     /// Sends a message.
     Send(SendMessage),
-    /// Stores a message from another system. Refused once a message has been sent live.
+    /// Stores a message that is imported from another system. Refused once the conversation has a
+    /// message that was sent normally instead of imported.
     Import {
         /// The message, from its sender's [import device](DeviceId::import).
         message: SendMessage,
         /// Its original time, which must not precede that of the previous message.
         sent_at: Timestamp,
-        /// Set in the log entries of version 0.1, which added an imported sender's rows to a
-        /// channel's loaded state, not to a [`ChannelAuthor`].
+        /// Selects the behavior of version 0.1, and is set in log entries written by that version.
+        ///
+        /// If set, an import into a channel stores the sender's rows in the channel's in-memory
+        /// state. Otherwise it stores them in a separate [`ChannelAuthor`] row.
         keeps_sender_loaded: bool,
     },
     /// Adds a reaction from another system to the last message, which must be an imported one.
@@ -123,7 +132,8 @@ pub enum Command {
     },
     /// Edits, deletes, pins or reacts to a message.
     Change(ChangeMessage),
-    /// Deletes the history for one member alone. Needs feature level 3.
+    /// Deletes the history for one member only; the other members still see it. Needs feature level
+    /// 3.
     ClearHistory {
         /// The requesting member.
         user: UserId,
@@ -137,7 +147,7 @@ pub enum Command {
         /// Whether to set the mark or to remove it.
         marked: bool,
     },
-    /// Deletes content or rows on the cluster's own authority.
+    /// Deletes content or rows. The cluster itself issues this command, not a user.
     Cleanup(CleanupCommand),
     /// Changes a group's name, custom data or settings.
     UpdateGroup {
@@ -202,8 +212,11 @@ pub enum Command {
         read: bool,
         /// Suppresses the read receipt: other members see the messages as delivered only.
         hidden: bool,
-        /// With `read`: the messages that the device could not decrypt. Those that the user had not
-        /// read before are never reported as read. Ignored unless the conversation is encrypted.
+        /// The messages that the device could not decrypt. Used only if `read` is set and the
+        /// conversation is encrypted.
+        ///
+        /// These messages are never reported as read, except for those that the user had already
+        /// read.
         unreadable: crate::UnreadableRanges,
     },
     /// Advances a device's delivery cursor but not its [foreground position](crate::Cursor::foreground).
@@ -241,7 +254,8 @@ impl Command {
     }
 }
 
-/// New values for the settings of a group. `None` keeps one. Any other value needs feature level 3.
+/// New values for the settings of a group. `None` leaves a setting unchanged. Any other value needs
+/// feature level 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupSettings {
     /// What the members may do. Only the backend sets it, and only in a managed group.
@@ -264,8 +278,8 @@ pub struct SendMessage {
     pub receiver: Option<UserId>,
     /// The device's own message counter, starting at 1; `None` lets the state machine assign it.
     pub order: Option<OrderNumber>,
-    /// If set, the message is stored only if this identifies the device's last message in the
-    /// conversation.
+    /// The fingerprint of the message that the device believes it last sent to this conversation.
+    /// If it is set and does not match the device's last stored message, the send is refused.
     pub predecessor: Option<Fingerprint>,
     /// The client-chosen id used for deduplication.
     pub message_id: MessageId,
@@ -281,7 +295,7 @@ pub struct SendMessage {
 pub struct PrefetchedRows {
     /// For a send: the record of an earlier message with the same device and message id, if any.
     pub prior_send: Option<SendDedupRecord>,
-    /// The stored mentions of that message.
+    /// The stored mentions of the earlier message that `prior_send` describes.
     pub prior_mentions: BTreeSet<UserId>,
     /// For a send that refers to assets: the conversation's grant epoch.
     pub grant_epoch: GrantEpoch,
@@ -298,13 +312,15 @@ pub struct PrefetchedRows {
     /// For a message change: the record of an earlier change with the same device and change id, if
     /// any.
     pub prior_change: Option<ChangeDedupRecord>,
-    /// For a message change: the target message, if it exists. It stands for the next three fields.
+    /// For a message change: the target message, if it exists. If this is set, `target_header`,
+    /// `target_summary` and `target_patch` are not needed, because `target` contains their data.
     pub target: Option<MessageWithPatch>,
     /// The header of the target message.
     pub target_header: Option<MessageHeader>,
     /// The summary of the target's patch.
     pub target_summary: Option<PatchSummary>,
-    /// The target's patch, which may lack the edited text and metadata. It stands for its summary.
+    /// The target's patch, which may lack the edited text and metadata. If this is set,
+    /// `target_summary` is not needed.
     pub target_patch: Option<MessagePatch>,
     /// For an expiry: all messages to expire, in ascending order.
     pub expiring: Vec<MessageWithPatch>,

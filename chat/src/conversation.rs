@@ -61,19 +61,20 @@ pub use view::{ConversationView, MEMBERS_WITHOUT_SUMMARY_MAX, ReceiptSummary, Se
 /// The state of one conversation.
 ///
 /// The fields are public for reading. Only [`apply`] may change them, because derived state must be
-/// updated with them. A channel lacks the sender states, histories and usage that are in
-/// [`ChannelAuthor`] rows.
+/// updated with them. For a channel, this struct does not include the sender states, histories and
+/// usage that are stored in [`ChannelAuthor`] rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conversation {
     /// The metadata that every message updates.
     pub head: ConversationHead,
-    /// The current members. Of a channel, only its owners and admins.
+    /// The current members. For a channel, this holds only the owners and admins.
     pub members: BTreeMap<UserId, Member>,
     /// The send state of each device that has sent a message here.
     pub sender_states: BTreeMap<DeviceId, SenderState>,
     /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
-    /// What remains of each user's ended devices, and the messages that the user could not decrypt.
+    /// For each user, the state kept from devices whose sessions have ended, and the messages that
+    /// the user could not decrypt.
     pub member_histories: BTreeMap<UserId, MemberHistory>,
     /// The bytes that each user stores here, including former members.
     pub usage: BTreeMap<UserId, Usage>,
@@ -100,8 +101,11 @@ pub struct ConversationHead {
     pub last_change_at: Timestamp,
     /// The retention period; `None` keeps messages forever.
     pub retention: Option<Retention>,
-    /// The seq ranges of a direct conversation that are yet to expire, each with its period, oldest
-    /// first. A message outside them never expires. If empty, `retention` applies to all messages.
+    /// The seq ranges of a direct conversation that have yet to expire, oldest first, each with its
+    /// own retention period.
+    ///
+    /// A message outside these ranges never expires. However, if the list is empty, `retention`
+    /// applies to all messages.
     pub retention_spans: Vec<RetentionSpan>,
     /// All messages up to this seq have expired.
     pub expired: Seq,
@@ -116,16 +120,18 @@ pub struct ConversationHead {
     pub imported: Seq,
     /// Whether any message has been sent in a thread.
     pub has_threads: bool,
-    /// Set if the application's backend owns the group, to what its members may do.
+    /// What the members may do, if this is a managed group, that is, one owned by the application's
+    /// backend. `None` otherwise.
     #[serde(default)]
     pub managed: Option<RolePermissions>,
     /// The backend's labels on a group. A channel has none.
     #[serde(default)]
     pub tags: BTreeSet<Tag>,
-    /// The digest of a group's avatar, which has a row of its own.
+    /// The digest of a group's avatar. The image itself is stored in a separate row.
     #[serde(default)]
     pub avatar: Option<Digest>,
-    /// The pinned messages; at most [`PINS_MAX`](crate::limits::PINS_MAX). None is deleted or has expired.
+    /// The pinned messages; at most [`PINS_MAX`](crate::limits::PINS_MAX). The set never contains a
+    /// deleted or expired message.
     #[serde(default)]
     pub pins: BTreeSet<Seq>,
 }
@@ -177,10 +183,12 @@ impl ConversationHead {
         self.history_start(member).max(member.cleared.unwrap_or_default().next())
     }
 
-    /// Returns the first seq that a connection of `member` is sent.
+    /// Returns the first seq that is delivered to a connection of `member`.
     ///
-    /// In an encrypted conversation this includes the messages that they have deleted for themselves. A device
-    /// that was offline needs the key changes among those to decrypt anything later. It discards the rest.
+    /// In an encrypted conversation, delivery includes the messages that the member has deleted for
+    /// themselves. Some of those may be key changes, which a device that was offline needs in order
+    /// to decrypt later messages. The device applies the key changes and discards the rest of the
+    /// deleted messages.
     pub fn deliverable_from(&self, member: &Member) -> Seq {
         if self.encryption.is_some() {
             self.addressed_from(member)
@@ -189,8 +197,8 @@ impl ConversationHead {
         }
     }
 
-    /// Like [`Self::visible_from`], but as the other members know it: they must not learn that `member` has
-    /// deleted the history. Receipts use this.
+    /// Like [`Self::visible_from`], but ignores whether `member` has deleted the history for
+    /// themselves. Receipts use this, because the other members must not learn of that deletion.
     fn addressed_from(&self, member: &Member) -> Seq {
         self.history_start(member).max(self.expired.next())
     }
@@ -253,9 +261,9 @@ pub enum HistoryVisibility {
 pub enum Role {
     /// An ordinary member.
     Member,
-    /// Looks after the group's members and content.
+    /// Manages the group's members and content.
     Admin,
-    /// Decides about the group itself. A managed group has none.
+    /// Controls the group itself. A managed group has no owner.
     Owner,
 }
 
@@ -266,17 +274,18 @@ pub struct Member {
     pub role: Role,
     /// The conversation's last seq when the member joined.
     pub joined_at: Seq,
-    /// The change that added the member; 0 for initial members. In a channel, where joining is no
-    /// change, the number of the first change after it.
+    /// The number of the change that added the member; 0 for initial members. Joining a channel
+    /// records no change, so for a channel this is the number of the first change after the join.
     pub joined_change: ChangeNumber,
-    /// Another user made them a member, and they have not written here since. Such a membership
-    /// does not reveal their presence.
+    /// Whether the member was added by another user and has not written in the conversation since.
+    /// A passive membership does not reveal the member's presence.
     pub passive: bool,
-    /// Set if they have deleted the conversation for themselves, to the last message that this hides from
-    /// them. Private to the member.
+    /// If the member has deleted the conversation for themselves, the last message that is hidden
+    /// from them. Private to the member.
     #[serde(default)]
     pub cleared: Option<Seq>,
-    /// They have marked the conversation as unread, and not read it since. Private to the member.
+    /// Whether the member has marked the conversation as unread and has not read it since. Private
+    /// to the member.
     #[serde(default)]
     pub marked_unread: bool,
 }
@@ -304,7 +313,8 @@ pub struct SenderState {
     pub last_order: OrderNumber,
     /// The fingerprint of that message.
     pub last_message: Fingerprint,
-    /// The user's usage as of that message.
+    /// The user's storage usage in this conversation at the time of the device's last accepted
+    /// message.
     pub usage: Usage,
 }
 
@@ -316,8 +326,8 @@ pub struct Cursor {
     pub user: UserId,
     /// The device has received all messages up to this seq.
     pub delivered: Seq,
-    /// Like `delivered`, without what was confirmed only in the background. Later messages may
-    /// still cause a push notification.
+    /// Like `delivered`, but does not count messages that were confirmed only in the background.
+    /// Messages after this seq may still cause a push notification.
     pub foreground: Seq,
     /// The user has read all messages up to this seq on this device.
     pub read: Seq,
@@ -402,8 +412,10 @@ impl Conversation {
     }
 
     /// Returns the number of unread messages from other users, which is the same on all of the
-    /// user's devices. `excluded` is the number of own messages and those without content after
-    /// [`UserProgress::read`].
+    /// user's devices.
+    ///
+    /// `excluded` is the number of messages after [`UserProgress::read`] that do not count as
+    /// unread: the user's own messages, and messages without content.
     pub fn unread(&self, user: &UserId, excluded: u64) -> u64 {
         let Some(from) = self.visible_from(user) else {
             return 0;
@@ -417,8 +429,11 @@ impl Conversation {
         self.progress.user_progress(user)
     }
 
-    /// Returns the sum of all positions in the conversation. Two states of one conversation with the same
-    /// devices have the same sum only if nobody has written, received or read anything in between.
+    /// Returns the sum of the conversation's counters, such as its last seq and the positions of
+    /// its cursors. Callers compare two sums to detect activity.
+    ///
+    /// If two states of a conversation have the same devices and the same sum, nobody has written,
+    /// received or read anything in between.
     pub fn position_sum(&self) -> u64 {
         let head = [self.head.last_seq.0, self.head.last_change.0, self.head.expired.0];
         let cursors =
@@ -738,7 +753,8 @@ fn assert_transition(
     let body = applied.writes.message.as_ref().map(|message| &message.body);
     encryption::assert_transition(before.encryption, after.head.encryption, body);
     assert!(existed || applied.writes.head, "a new conversation writes its head");
-    // The first imported message may be older than its group.
+    // The first imported message may be older than its group, so this is the one case in which the
+    // conversation's time may go backwards.
     let starts_import = before.last_seq == Seq(0) && after.head.imported == Seq(1);
     let monotonic = before.last_at <= after.head.last_at || starts_import;
     assert!(monotonic || planted::bug(planted::Bug::TimeNotClamped), "time is monotonic");

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{CUSTOM_BYTES_MAX, CUSTOM_DEPTH_MAX};
 
-/// `serde_json` reads an object with this key as something else, or fails, and so would an application
-/// that uses it.
+/// A key that new custom data must not contain, because `serde_json` treats it specially.
+///
+/// `serde_json` either parses an object with this key as a different value, or fails. The same
+/// would happen in any application that reads the data with `serde_json`.
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
 /// The text of a valid JSON object, on one line. Key order and the spelling of numbers and strings
@@ -43,8 +45,11 @@ impl fmt::Display for CustomDataError {
 
 impl std::error::Error for CustomDataError {}
 
-/// Any JSON that readers can parse. An untagged enum decodes every string and number, whereas
-/// `IgnoredAny` alone would accept `1e999`. `proto::json` explains why this is not a `Value`.
+/// A type to deserialize into, to check that a text is JSON that readers can parse.
+///
+/// Deserializing an untagged enum decodes every string and number. `IgnoredAny` alone would skip
+/// them, and so accept an out-of-range number such as `1e999`. `proto::json` explains why the check
+/// does not use `serde_json::Value`.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum ValidJson {
@@ -63,7 +68,8 @@ impl CustomData {
         Ok(custom)
     }
 
-    /// Like [`Self::parse`], but allows the reserved key, which rows and log entries of 0.1 may have.
+    /// Like [`Self::parse`], but allows the reserved key, because rows and log entries written by
+    /// version 0.1 may contain it.
     ///
     /// # Errors
     /// If `text` is not a JSON object within the limits.
@@ -94,10 +100,11 @@ impl CustomData {
         }
     }
 
-    /// Checks that this is acceptable as new input.
+    /// Checks that the data does not contain the reserved key, which is not allowed in new input.
     ///
     /// # Errors
-    /// [`CustomDataError::ReservedKey`], however the key is escaped.
+    /// [`CustomDataError::ReservedKey`] if the data has that key, even if it is written with escape
+    /// sequences.
     pub fn check_keys(&self) -> Result<(), CustomDataError> {
         let mut rest = self.as_str();
         while let Some(quote) = rest.find('"') {

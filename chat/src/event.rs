@@ -64,7 +64,8 @@ pub enum Event {
     GroupCreated,
     /// A group was deleted.
     GroupDeleted {
-        /// Its members until then. Of a channel, only its owners and admins.
+        /// The group's members at the time of the deletion. For a channel, only the owners and
+        /// admins.
         members: BTreeSet<UserId>,
     },
     /// A channel was created, or users joined or left it.
@@ -87,8 +88,8 @@ pub enum Event {
     },
 }
 
-/// Describes a member's removal. The watermarks no longer include that member, so messages that only
-/// they had not confirmed now count as delivered or read.
+/// Describes a member's removal. The watermarks no longer include that member, so a message that
+/// all other members had confirmed now counts as delivered or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberDeparture {
     /// The change that removed the member.
@@ -116,16 +117,19 @@ pub struct WriteSet {
     pub change: Option<Box<ChangeWriteSet>>,
     /// The rows to erase because messages expired.
     pub expired: Option<Box<ExpiryWriteSet>>,
-    /// The new custom data of a group. It has a row of its own, which messages do not rewrite.
+    /// The new custom data of a group. It is stored in a separate row, so that sending a message
+    /// does not rewrite it.
     pub group_custom: Option<crate::CustomData>,
-    /// The new image of a group's avatar, which has a row of its own; empty deletes that.
+    /// The new image of a group's avatar, which is stored in a separate row. An empty image deletes
+    /// the row.
     pub group_avatar: Option<Vec<u8>>,
-    /// The tags that the group has gained or lost. The head says which of them it has now.
+    /// The tags that were added to or removed from the group. To tell which, check whether the head
+    /// now has the tag.
     pub tags: BTreeSet<crate::Tag>,
     /// Whether the retention period changed.
     pub retention: bool,
     /// The users whose membership changed. The row of a user who is no longer a member must be
-    /// deleted. In a channel, only those who are or were owners or admins.
+    /// deleted. For a channel, this lists only users who are or were owners or admins.
     pub members: BTreeSet<UserId>,
     /// The member rows of a channel that changed; `None` deletes one.
     pub channel_members: BTreeMap<UserId, Option<ChannelMember>>,
@@ -133,7 +137,8 @@ pub struct WriteSet {
     pub channel_authors: BTreeMap<UserId, ChannelAuthor>,
     /// The new blocks between the two users.
     pub blocks: Option<Blocks>,
-    /// The departures that changed. The row of a default value must be deleted.
+    /// The departures that changed. If a departure now has the default value, its row must be
+    /// deleted.
     pub departures: BTreeMap<UserId, Departure>,
     /// An inviter and all their revoked invitations, if those changed.
     pub revoked_invitations: Option<(UserId, BTreeSet<InvitationId>)>,
@@ -191,7 +196,8 @@ pub enum OutboxOp {
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
         to: ListTarget,
-        /// Who has added the user without being asked to. The shard drops it below feature level 3.
+        /// Who added the user to the conversation, if the user did not ask for it. Below feature
+        /// level 3, the shard drops this field.
         adder: Option<crate::Adder>,
     },
     /// Updates the user's block list.
@@ -212,7 +218,8 @@ pub enum OutboxOp {
         /// The conversation to remove.
         conversation: ConversationId,
     },
-    /// Tells the user's list that the conversation has changed since its summary was made.
+    /// Tells the user's conversation list that the conversation has changed, so the summary stored
+    /// in its list entry is out of date.
     WakeEntry {
         /// The owner of the list.
         user: UserId,
@@ -227,7 +234,7 @@ pub enum OutboxOp {
         user: UserId,
         /// The conversation that holds them.
         conversation: ConversationId,
-        /// The new figure.
+        /// The user's new byte count in this conversation.
         report: UsageReport,
     },
 }

@@ -1,7 +1,7 @@
-//! The events that an application's backend can follow, and which commands cause them.
+//! Defines the events that an application's backend can follow, and which commands cause them.
 //!
-//! An event holds only references. What it refers to is read when the event is served, so erased
-//! content does not live on in the feed.
+//! An event holds only references, not content. The referenced data is read when the event is
+//! served, so the feed keeps no copy of content that has been erased.
 
 use std::fmt;
 
@@ -172,7 +172,7 @@ pub fn conversation_events(
     {
         push(EventType::ConversationUpdated, EventSubject::Conversation(id));
     }
-    // An imported reaction is a change without an event.
+    // An imported reaction is recorded as a change, but produces no event.
     let Some(change) = change.filter(|_| event.is_some()) else { return };
     match &change.kind {
         ChangeKind::Edited { seq, .. } => {
@@ -188,7 +188,8 @@ pub fn conversation_events(
         ChangeKind::Added { members } => {
             members.iter().for_each(|user| push(EventType::MemberAdded, member(user)));
         }
-        // The removal of a user who has already left is recorded too, but changes no membership.
+        // A `Removed` change is also recorded for a user who had already left. Such a change does
+        // not affect the membership, so it produces no event.
         ChangeKind::Removed { member: user, promoted } if writes.members.contains(user) => {
             push(EventType::MemberRemoved, member(user));
             promoted.iter().for_each(|user| push(EventType::MemberUpdated, member(user)));
@@ -202,8 +203,8 @@ pub fn conversation_events(
     }
 }
 
-/// The part of an account that user events show. Comparing it before and after a command gives the
-/// command's event.
+/// The fields of an account that user events report. The summaries from before and after a command
+/// are compared to find out which event the command causes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSummary {
     display_name: String,

@@ -1,4 +1,5 @@
-//! Short hashes of message ids: one with which a send names its predecessor, and one that finds retries.
+//! Short hashes of message ids. A send uses a `Fingerprint` to identify the previous message of its
+//! device, and a `MessageIdHash` is used to detect retries.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +8,10 @@ use crate::sha256::Sha256;
 use crate::slot::ConversationId;
 
 /// The first 6 bytes of the SHA-256 of a message id, big-endian (`docs/reference/protocol.md`,
-/// "Sender order"). 48 bits fit a JavaScript number. Only messages of one device in one
-/// conversation are compared, so another client cannot cause a collision.
+/// "Sender order").
+///
+/// The value has 48 bits so that it fits in a JavaScript number. Fingerprints are compared only
+/// between messages of one device in one conversation, so another client cannot cause a collision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(pub u64);
 
@@ -23,8 +26,10 @@ impl Fingerprint {
     }
 }
 
-/// The first 80 bits of the SHA-256 of a conversation id and a message id. Two ids of one device with
-/// the same hash count as one id (decision 0094).
+/// The first 80 bits of the SHA-256 of a conversation id and a message id.
+///
+/// If two message ids of one device have the same hash, they are treated as the same id (decision
+/// 0094).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageIdHash(pub [u8; 10]);
 
@@ -43,7 +48,7 @@ mod tests {
 
     #[test]
     fn fingerprint_is_sha256_prefix() {
-        // FIPS 180-2, appendix B.1.
+        // The SHA-256 of "abc" is the test vector in FIPS 180-2, appendix B.1.
         let id = MessageId::parse("abc").expect("a valid id");
         assert_eq!(Fingerprint::from_id(&id), Fingerprint(0xba78_16bf_8f01));
     }

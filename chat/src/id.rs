@@ -192,8 +192,8 @@ impl FromStr for DeviceId {
 
     fn from_str(text: &str) -> Result<Self, IdError> {
         let id = hex::read(text).map(u64::from_be_bytes).ok_or(IdError::NotHex)?;
-        // Every encoding uses 0 for "no device", so a command with device 0 could be written but
-        // not decoded.
+        // Reject id 0. Every encoding uses 0 for "no device", so a command with device 0 could be
+        // written but not decoded.
         if id == 0 { Err(IdError::Reserved) } else { Ok(Self(id)) }
     }
 }

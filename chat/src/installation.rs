@@ -1,4 +1,5 @@
-//! The id with which a client names its own device when it signs in with an issuer's token.
+//! Defines the installation id, which a client uses to identify its device when it signs in with an
+//! issuer's token.
 
 use std::fmt;
 
@@ -7,14 +8,16 @@ use crate::sha256::Sha256;
 
 /// The longest installation id, in bytes.
 pub const INSTALLATION_ID_BYTES_MAX: usize = 255;
-/// Keeps these device ids apart from those that derive from a token's `device` claim.
+/// A hash domain prefix, which keeps device ids derived from an installation id distinct from those
+/// derived from a token's `device` claim.
 const DEVICE_DOMAIN: &[u8] = b"synod/installation/1";
 
-/// A random id that one installation of a client stores, and sends with each token of an issuer.
+/// A random id that one installation of a client stores, and sends along with each issuer token.
 ///
-/// Identity providers do not say which of a user's browsers or phones a token is for. The client
-/// says it instead. The id is a secret: whoever has it and a token of the user can act as that
-/// device. So nodes store and show only the [`DeviceId`] that derives from it, and `Debug` omits it.
+/// An identity provider's token does not say which of a user's browsers or phones it is for, so the
+/// client identifies the device with this id. The id is a secret: anyone who has both the id and a
+/// token of the user can act as that device. Nodes therefore store and show only the [`DeviceId`]
+/// derived from it, and `Debug` omits it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct InstallationId(String);
 
@@ -52,8 +55,10 @@ impl InstallationId {
         &self.0
     }
 
-    /// Returns the device that this installation is for `user` (docs/reference/authentication.md,
-    /// "Devices"). The issuer has no part in it, so the device outlasts a change of the issuer's URL.
+    /// Returns the id of the device that this installation represents for `user`
+    /// (docs/reference/authentication.md, "Devices").
+    ///
+    /// The id does not depend on the issuer, so it stays the same if the issuer's URL changes.
     pub fn device(&self, user: &UserId) -> DeviceId {
         let mut hash = Sha256::new().chain_update(DEVICE_DOMAIN);
         for part in [user.as_str(), self.as_str()] {

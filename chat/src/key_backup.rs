@@ -93,7 +93,8 @@ pub struct KeyBackup {
 pub struct KeyBackupState {
     /// The backup, if the user has one.
     pub current: Option<KeyBackup>,
-    /// The generation of the current or next backup. Entries of lower ones wait to be purged.
+    /// The generation of the current backup, or of the next one if there is none. Entries of lower
+    /// generations belong to former backups and are waiting to be purged.
     pub generation: u64,
 }
 
@@ -104,7 +105,9 @@ impl KeyBackupState {
     }
 }
 
-/// A command for a user's key backup. Each is idempotent. The proposer keeps it within
+/// A command for a user's key backup. Every command is idempotent.
+///
+/// The proposer keeps each command within
 /// [`BACKUP_BATCH_ENTRIES_MAX`](crate::limits::BACKUP_BATCH_ENTRIES_MAX) and
 /// [`BACKUP_BATCH_BYTES_MAX`](crate::limits::BACKUP_BATCH_BYTES_MAX).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +116,8 @@ pub enum KeyBackupCommand {
     Create {
         /// The key of the new backup.
         key_id: BackupKeyId,
-        /// The key of the current backup, which is deleted. Required if there is one.
+        /// The key of the current backup, which the new one replaces and deletes. Required if the
+        /// user already has a backup.
         replaces: Option<BackupKeyId>,
     },
     /// Deletes the current backup if it has this key.
@@ -147,7 +151,9 @@ impl KeyBackupCommand {
     pub fn entry_writes(&self, state: &KeyBackupState) -> Vec<BackupEntryWrite<'_>> {
         match self {
             Self::Create { .. } | Self::Delete { .. } => Vec::new(),
-            // It will not be accepted, so the caller need not read what it would replace.
+            // This update will be refused, because there is no backup with its key. Return no
+            // entries, so that the caller does not read the stored entries that the update would
+            // replace.
             Self::Update { key_id, .. } if state.current.is_none_or(|it| it.key_id != *key_id) => {
                 Vec::new()
             }
@@ -163,7 +169,8 @@ impl KeyBackupCommand {
 
 /// Applies one command, and updates `state`, `usage` and [`User::cleanup`] in place.
 ///
-/// `replaced` is the size of the stored entries among [`KeyBackupCommand::entry_writes`].
+/// `replaced` is the total size of those entries in [`KeyBackupCommand::entry_writes`] that are
+/// already stored.
 pub fn apply_key_backup(
     user: Option<&mut User>,
     state: &mut KeyBackupState,
@@ -214,7 +221,7 @@ pub fn apply_key_backup(
     Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
 }
 
-/// Ends the current backup, if any, and leaves its entries to a cleanup pass.
+/// Discards the current backup, if any. Its entries are deleted later by a cleanup pass.
 fn discard(user: &mut User, state: &mut KeyBackupState, usage: &mut StorageUsage) {
     let Some(backup) = state.current.take() else { return };
     state.generation += 1;

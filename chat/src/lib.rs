@@ -12,10 +12,12 @@
 //! # One message
 //!
 //! Replicas agree only on the order of commands, so every rule that depends on a conversation's
-//! state is decided here, after the commit. `send` in `conversation/send.rs` checks for a retry
-//! (`find_duplicate`), membership, a block and the device's order. A command that breaks a rule has
-//! a *refusal* as its outcome. Otherwise `accept` gives the message its *seq*, the next sequence
-//! number of the conversation, and extends the hash chain.
+//! state is decided here, after the commit. `send` in `conversation/send.rs` checks whether the
+//! message is a retry (`find_duplicate`), whether the sender is a member, whether the recipient has
+//! blocked the sender, and whether the message is the next one in its device's own numbering. If a
+//! command breaks a rule, its outcome is a *refusal*. Otherwise `accept` gives the message its
+//! *seq*, the next sequence number of the conversation. It also extends the *hash chain*, a running
+//! hash over the conversation's messages that lets clients detect a rewritten history.
 //!
 //! Size limits are in `size.rs`, channels in `conversation/channel.rs`, storage accounting in
 //! `conversation/usage.rs`, and account deletion in `user/cleanup.rs`. `key_backup.rs` stores
@@ -26,16 +28,18 @@
 //! The invariants below are asserted in the code and tested in `tests/`:
 //!
 //! 1. Seqs have no gaps: an accepted message gets `last_seq + 1`, and nothing else consumes a seq.
-//! 2. Each `(device, message id)` is stored once, and a device's messages are stored in sender
-//!    order.
+//! 2. Each `(device, message id)` is stored once, and a device's messages are stored in the order
+//!    in which the device sent them.
 //! 3. Membership is checked when a command is applied, not when it is proposed.
-//! 4. Cursors only move forward, and never beyond the last message.
+//! 4. A *cursor* is the position up to which messages were delivered or read. It only moves
+//!    forward, and never beyond the last message.
 //! 5. Time never goes backwards within a conversation.
 //! 6. Every message extends a hash chain that covers all earlier messages.
-//! 7. Changes are numbered separately and without gaps, and a message's patch is the result of
-//!    applying its changes in that order.
-//! 8. A conversation's keys change one handshake at a time, and no message is stored that a removed
-//!    member could decrypt.
+//! 7. *Changes*, such as edits, deletions and reactions, are numbered separately from messages, and
+//!    also without gaps. A message's *patch*, which is stored beside the original, is the result of
+//!    applying that message's changes in the order of their numbers.
+//! 8. The keys of an encrypted conversation change by one MLS handshake message at a time, and no
+//!    message is stored that a removed member could decrypt.
 //! 9. Expired content is permanently erased from every row; seqs and the chain are unaffected.
 
 mod asset;

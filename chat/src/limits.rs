@@ -2,7 +2,7 @@
 //! that exceeds a limit is refused with a documented code; input is never silently truncated.
 
 /// Maximum size of a message's text. Generous for written text, yet small enough that a log entry
-/// with a few hundred messages fits in one append.
+/// with a few hundred messages fits in one Raft append message.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of the custom data of a message, user or group, as JSON text.
@@ -12,9 +12,11 @@ pub const CUSTOM_BYTES_MAX: usize = 8 * 1024;
 /// documents that are deeper than 64 levels.
 pub const CUSTOM_DEPTH_MAX: usize = 48;
 
-/// Maximum size of a handshake. The largest one adds 255 devices to a group of one. The commit,
-/// welcome and ratchet tree were measured to grow by about 290, 340 and 265 bytes per device, plus
-/// a user id in each. With ids of more than 190 bytes, fewer devices fit.
+/// Maximum size of an MLS handshake. The largest handshake adds 255 devices to a group that has
+/// only one device so far.
+///
+/// In measurements, the commit, welcome and ratchet tree grew by about 290, 340 and 265 bytes per
+/// device, plus a user id in each. If user ids are longer than 190 bytes, fewer devices fit.
 pub const HANDSHAKE_BYTES_MAX: usize = 384 * 1024;
 
 /// Maximum number of members of an encrypted group. Each device is a leaf of the ratchet tree,
@@ -22,7 +24,7 @@ pub const HANDSHAKE_BYTES_MAX: usize = 384 * 1024;
 pub const ENCRYPTED_MEMBERS_MAX: usize = 256;
 
 /// Number of recent epochs whose messages are accepted, to allow for messages in flight during a
-/// rekey. Clients retain the keys of as many epochs.
+/// rekey. Clients retain the keys for the same number of epochs.
 pub const EPOCHS_ACCEPTED: u64 = 4;
 
 /// The maximum number of ranges in a set of [unreadable messages](crate::UnreadableRanges).
@@ -38,15 +40,16 @@ pub const BACKUP_ID_BYTES_MAX: usize = 160;
 /// Maximum number of a key backup's entries that one command writes or one page holds.
 pub const BACKUP_BATCH_ENTRIES_MAX: usize = 500;
 
-/// Maximum size of the data that one command stores in a key backup: more than the largest message.
+/// Maximum size of the data that one command stores in a key backup. It is large enough for the
+/// largest message to fit.
 pub const BACKUP_BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of members of a group. Bounds the cost of a confirmation, which may scan all
 /// members.
 pub const MEMBERS_MAX: usize = 1024;
 
-/// Number of ordinary members at which a channel admits no more. It can have up to [`MEMBERS_MAX`]
-/// owners and admins besides. Bounds the list updates and notifications that one channel causes.
+/// Maximum number of ordinary members that a channel admits. It can also have up to [`MEMBERS_MAX`]
+/// owners and admins. Bounds the list updates and notifications that one channel causes.
 pub const CHANNEL_MEMBERS_MAX: usize = 100_000;
 
 /// Maximum number of users that one command adds to a channel, or purges from a deleted one. Each
@@ -57,10 +60,11 @@ pub const CHANNEL_BATCH_MAX: usize = 1000;
 /// takes part in.
 pub const DEVICES_MAX: usize = 10;
 
-/// Maximum age of the last-seen time of a connected device, in milliseconds.
+/// A connected device's stored last-seen time is at most this many milliseconds old.
 pub const LAST_SEEN_AGE_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// Number of sign-in addresses stored per user: more than one per device.
+/// Number of sign-in addresses stored per user. It is higher than the number of devices that a user
+/// can have.
 pub const KNOWN_ADDRESSES_MAX: usize = 16;
 
 /// Maximum length of a user or group id: that of an OpenID Connect subject (Core 1.0, section 2).
@@ -69,8 +73,8 @@ pub const ID_BYTES_MAX: usize = 255;
 /// Maximum length of a user or group id that a person chooses.
 pub const CHOSEN_ID_BYTES_MAX: usize = 64;
 
-/// Maximum length of a client-chosen message id. It is part of a storage key, and twice as long as
-/// any UUID or ULID needs.
+/// Maximum length of a client-chosen message id. The id is part of a storage key, so it must be
+/// short. The limit is still twice what any UUID or ULID needs.
 pub const MESSAGE_ID_BYTES_MAX: usize = 128;
 
 /// Maximum number of attachments per message, enough for a photo album.
@@ -87,8 +91,8 @@ pub const ATTACHMENT_BYTES_MAX: usize =
 /// group.
 pub const MENTIONS_MAX: usize = 64;
 
-/// Maximum number of pinned messages in a conversation. Their seqs are in its head, which every message
-/// rewrites.
+/// Maximum number of pinned messages in a conversation. Their seqs are stored in the conversation's
+/// head, which must stay small because it is rewritten for every message.
 pub const PINS_MAX: usize = 50;
 
 /// Maximum length of a link preview's URL, in bytes.
@@ -98,16 +102,17 @@ pub const PREVIEW_TEXT_BYTES_MAX: usize = 512;
 /// Maximum size of a link preview's image. It is stored in the message, so it is only a thumbnail.
 pub const PREVIEW_IMAGE_BYTES_MAX: usize = 8 << 10;
 
-/// Maximum number of edits per message. Each is retained until the message is deleted, and one row
-/// lists all their change numbers.
+/// Maximum number of edits per message. Each edit is retained until the message is deleted, and the
+/// change numbers of all edits must fit in one row.
 pub const EDITS_MAX: usize = 64;
 
 /// Longest finite retention period: ten years.
 pub const RETENTION_SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
 
-/// Maximum number of messages that one command expires. All of them are read, which briefly takes
-/// up to 16 MiB (48 MiB if all are handshakes) and delays other messages no longer than a large log
-/// entry does.
+/// Maximum number of messages that one command expires.
+///
+/// The command reads all of these messages, which briefly takes up to 16 MiB (48 MiB if all are
+/// handshakes). This delays other messages no longer than a large log entry does.
 pub const EXPIRE_MAX: u64 = 128;
 
 /// Maximum size of a reaction. The longest standard emoji (Unicode TS 51) has 35 bytes.
@@ -137,26 +142,36 @@ pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// The highest unread count of one conversation.
 pub const UNREAD_MAX: u64 = 1000;
 
-/// Maximum number of conversations in which a sign-in names the device's start. Version 0.1 named all,
-/// and this was the longest list.
+/// Maximum number of conversations for which a sign-in command lists the new device's starting seq.
+///
+/// Version 0.1 listed all of the user's conversations, and this was the maximum length of that
+/// list.
 pub const START_SEQS_MAX: usize = 11_000;
 
-/// The period of the limits on unsolicited conversations: one day, in milliseconds.
+/// The period over which the limits on unsolicited conversations are counted: one day, in
+/// milliseconds. A conversation is unsolicited if another user added the user to it.
 pub const UNSOLICITED_PERIOD_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Maximum number of groups that other users add a user to in one period. One account can create any
-/// number of groups, and nobody joins as many.
+/// Maximum number of groups that other users can add a user to in one period.
+///
+/// A limit is needed because one account can create any number of groups. No real user joins this
+/// many.
 pub const UNSOLICITED_GROUPS_MAX: u64 = 2_500;
 
-/// The share of [`UNSOLICITED_GROUPS_MAX`] that one other user can take.
+/// The maximum number of groups, out of [`UNSOLICITED_GROUPS_MAX`], that a single other user can
+/// add the user to.
 pub const UNSOLICITED_GROUPS_PER_ADDER_MAX: u64 = 1_000;
 
-/// Maximum number of a user's channels that any one other user has added them to. Every request for a
-/// list looks up all of its channels, so this bounds what one stranger can make it cost.
+/// Maximum number of channels that one user can have added to another user's conversation list.
+///
+/// Every request for a conversation list looks up all the channels in it, so this bounds how
+/// expensive one user can make that request for another.
 pub const CHANNELS_PER_ADDER_MAX: usize = 64;
 
-/// Maximum number of direct conversations that other users start with a user in one period. Each takes
-/// an account of its own, and a support desk meets many.
+/// Maximum number of direct conversations that other users can start with a user in one period.
+///
+/// The limit can be high, because an abuser needs a separate account for each conversation. It must
+/// be high, because an account such as a support desk is contacted by many users.
 pub const UNSOLICITED_DIRECT_MAX: u64 = 50_000;
 
 /// Maximum number of users that one user blocks. The whole list is returned in one response.
@@ -178,36 +193,40 @@ pub const REGISTRATIONS_MAX: usize = 10;
 /// Maximum length of an APNs or FCM device token. Real tokens have at most a few hundred bytes.
 pub const PUSH_TOKEN_BYTES_MAX: usize = 1024;
 
-/// Maximum number of unsent push notifications per registration. Further messages are later
-/// coalesced into one notification per conversation.
+/// Maximum number of unsent push notifications per registration. Messages beyond the limit are
+/// later coalesced into one notification per conversation.
 pub const NOTIFICATIONS_OUTSTANDING_MAX: u64 = 64;
 
 /// Number of push notifications per registration that are retained for replay, at about 50 bytes
 /// each.
 pub const NOTIFICATIONS_RETAINED: usize = 128;
 
-/// Number of conversations per push registration whose notification can be withdrawn, at about 25
-/// bytes each.
+/// For each push registration, the number of conversations whose notification is remembered so that
+/// it can be withdrawn later. Each takes about 25 bytes.
 pub const ALERTS_MAX: usize = 64;
 
-/// Number of dead letters retained per registration. More would not be inspected individually.
+/// Number of dead letters (push notifications that could not be delivered) retained per
+/// registration. Nobody would inspect more than this one by one.
 pub const DEAD_LETTERS_MAX: usize = 32;
 
 /// Maximum length of the failure reason stored with a dead letter.
 pub const REASON_BYTES_MAX: usize = 256;
 
-/// Maximum number of conversations that an asset can be granted to; beyond that it must be uploaded
-/// again. At this limit the record takes 16 KiB, and it is rewritten for each grant.
+/// Maximum number of conversations that an asset can be granted to. To share it in more, a client
+/// must upload it again.
+///
+/// At this limit the asset's record takes 16 KiB, and the record is rewritten for each grant.
 pub const GRANTS_MAX: usize = 1024;
 
-/// Maximum number of holders per asset: more than any shard has replicas, including former ones.
+/// Maximum number of holders (nodes or object store) recorded per asset. This is more than the
+/// number of replicas of any shard, even if its former replicas are counted.
 pub const HOLDERS_MAX: usize = 64;
 
 /// Maximum length of a declared media type, enough for any registered type with its parameters.
 pub const MEDIA_TYPE_BYTES_MAX: usize = 256;
 
-/// Minimum quota charge per asset: one disk block, so that the quota also bounds the number of
-/// assets.
+/// Minimum quota charge per asset: one disk block. Because even a tiny asset costs this much, the
+/// quota also bounds the number of assets.
 pub const CHARGE_BYTES_MIN: u64 = 4096;
 /// The quota charge for the rows of one message, change or membership, besides any content.
 pub const ROW_OVERHEAD_BYTES: u64 = 256;
@@ -215,15 +234,18 @@ pub const ROW_OVERHEAD_BYTES: u64 = 256;
 pub const GROUP_OVERHEAD_BYTES: u64 = 4 << 10;
 /// The smallest change of a user's bytes in a conversation that is reported to their shard.
 pub const USAGE_STEP_BYTES_MIN: u64 = 4 << 10;
-/// The change of a user's bytes in a conversation that is always reported to their shard.
+/// A change of at least this size in a user's bytes in a conversation is always reported to the
+/// user's shard.
 pub const USAGE_STEP_BYTES_MAX: u64 = 1 << 20;
 
 /// Upper bound on all client-chosen data of one message other than a handshake. Frame and log entry
 /// limits are derived from this and [`HANDSHAKE_BYTES_MAX`].
 pub const MESSAGE_BYTES_MAX: usize = 160 * 1024;
 
-/// Most ended devices that a user's [`Cleanup`](crate::Cleanup) lists. The rows of further ones are
-/// removed too, but without waiting for their commands in flight.
+/// Maximum number of signed-out devices that a user's [`Cleanup`](crate::Cleanup) lists.
+///
+/// If more devices are signed out, the cleanup still removes their rows, but it does not first wait
+/// for those devices' in-flight commands.
 pub const ENDED_DEVICES_MAX: usize = 64;
 
 const _: () = assert!(

@@ -16,8 +16,9 @@ pub struct EncryptedPayload {
     pub epoch: Epoch,
     /// The MLS data.
     pub content: MlsContent,
-    /// The sender says that this is an edit or a reaction, which triggers no push notification and
-    /// does not count as unread. It is a hint, and not part of the [digest](crate::Body::digest).
+    /// Set by the sender for an edit or a reaction, so that it triggers no push notification and
+    /// does not count as unread. It is only a hint, and not part of the
+    /// [digest](crate::Body::digest).
     pub silent: bool,
 }
 
@@ -33,25 +34,28 @@ pub enum MlsContent {
 /// A key change, which starts a new epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handshake {
-    /// An MLS `PublicMessage` with a commit. Empty if the handshake creates an MLS group: the first
-    /// one of a conversation, or a reset.
+    /// An MLS `PublicMessage` with a commit. Empty if the handshake creates an MLS group, which
+    /// happens in a conversation's first handshake and in a reset.
     #[serde(with = "serde_bytes")]
     pub commit: Vec<u8>,
     /// An MLS `Welcome` for the devices that the handshake adds.
     #[serde(with = "serde_bytes")]
     pub welcome: Vec<u8>,
-    /// The MLS `GroupInfo` of the new epoch, with the ratchet tree. A device that missed the
-    /// welcome joins with it.
+    /// The MLS `GroupInfo` of the new epoch, including the ratchet tree. A device that missed the
+    /// `Welcome` uses this to join the MLS group.
     #[serde(with = "serde_bytes")]
     pub group_info: Vec<u8>,
-    /// The last change that the author had seen. Members removed by a later change may have the new
+    /// The last change of the conversation that the handshake's author had seen. If a later change
+    /// removed a member, the author did not know of that, so the removed member may have the new
     /// keys.
     pub change: ChangeNumber,
 }
 
-/// The id of the MLS group that was created in epoch `base` of a conversation: the conversation's
-/// id, followed by `base` as 8 big-endian bytes unless it is 0. Epoch `n` of that group is epoch
-/// `base + n` of the conversation (decision 55).
+/// Returns the id of the MLS group that was created in epoch `base` of a conversation.
+///
+/// The id is the conversation's id, followed by `base` as 8 big-endian bytes. If `base` is 0, those
+/// bytes are omitted. Epoch `n` of that MLS group is epoch `base + n` of the conversation (decision
+/// 55).
 pub fn mls_group_id(conversation: ConversationId, base: Epoch) -> Vec<u8> {
     let mut id = conversation.as_bytes().to_vec();
     if base > Epoch(0) {

@@ -1,7 +1,8 @@
 //! Name claims, which make user and group ids unique regardless of letter case.
 //!
-//! `Maria` and `maria` hash to different slots, so neither's shard can decide between them. The
-//! shard of the lowercase form does: it stores the one spelling that may be created.
+//! `Maria` and `maria` hash to different slots, so the shard of one spelling cannot tell whether
+//! the other is taken. The shard of the lowercase form therefore decides for all spellings. It
+//! stores a claim, which names the only spelling under which a user or group may be created.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,11 +10,14 @@ use crate::id::{GroupId, UserId};
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 
-/// Milliseconds until a claim whose user or group was never created can be replaced. Far longer
-/// than a request takes from the claim to the creation.
+/// How long a claim lasts, in milliseconds, if its user or group is never created. After that,
+/// another spelling can replace it.
+///
+/// This is far longer than a request needs between claiming the name and creating the user or
+/// group.
 pub const NAME_CLAIM_LEASE_MS: u64 = 10 * 60 * 1000;
 
-/// The spelling that holds a name.
+/// A claim on a name, which records the one spelling of it that may be used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameClaim {
     /// The id of the user or group, in its own letter case.
@@ -26,9 +30,10 @@ pub struct NameClaim {
 /// created outside an import, or below feature level 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupOrigin {
-    /// A user, who may have taken the id of a group that is yet to be imported.
+    /// A user chose the id. A group that has yet to be imported may have the same id, so history
+    /// must not be imported into the user's group.
     User,
-    /// An import.
+    /// The group was created by an import, which supplied the id.
     Import,
 }
 
@@ -52,9 +57,12 @@ impl From<&UserId> for GroupId {
     }
 }
 
-/// Claims `name`, or renews its claim. Refuses with [`Refusal::NameTaken`] if another spelling
-/// holds it. The exception is `uncreated_holder`, a spelling for which the proposer found no user
-/// or group: its claim is replaced once its lease has ended.
+/// Claims `name`, or renews its claim. Refuses with [`Refusal::NameTaken`] if the name is already
+/// claimed with another spelling.
+///
+/// The exception is an abandoned claim, which is replaced. If the proposer finds that no user or
+/// group exists under the claimed spelling, it passes that spelling as `uncreated_holder`. The
+/// claim counts as abandoned if it is still for that spelling and its lease has ended.
 pub fn claim_name(
     claim: &mut Option<NameClaim>,
     at: Timestamp,

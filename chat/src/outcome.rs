@@ -28,11 +28,11 @@ pub struct CommitInfo {
     pub seq: Seq,
     /// When it was accepted.
     pub at: Timestamp,
-    /// For a message: the sender order, assigned by the state machine if the sender gave none. For
-    /// a push command: a notification number.
+    /// For a message: its sender order, which the state machine assigns if the sender gave none.
+    /// For a push command: the number of a push notification.
     pub order: OrderNumber,
-    /// For a confirmation: the device's delivery cursor. For a message: its seq if the conversation
-    /// has no other member.
+    /// For a confirmation: the device's delivery cursor. For a message: the message's seq if the
+    /// conversation has no other member, because it then counts as delivered at once.
     pub delivered: Seq,
     /// Like `delivered`, for the read cursor.
     pub read: Seq,
@@ -43,7 +43,8 @@ pub struct CommitInfo {
 /// The kind of id that a conflicting command reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// This order was used by another message, or by the same id with another body.
+    /// This order number was already used, either by a message with another id, or by one with the
+    /// same id but another body.
     OrderUsed,
     /// This message id was used before, with another body or under another order.
     MessageIdUsed,
@@ -51,7 +52,7 @@ pub enum Conflict {
     ChangeIdUsed,
     /// This device id or push registration id is already in use with different data.
     DeviceUsed,
-    /// The user's key backup has another key than the command names.
+    /// The user's key backup has a different key from the one in the command.
     OtherBackupKey,
 }
 
@@ -109,10 +110,10 @@ refusals! {
     NoSuchConversation = "no_such_conversation",
     /// The sender order leaves a gap; the device's next order in this conversation is `expected`.
     OutOfOrder { expected: OrderNumber } = "out_of_order",
-    /// The send's predecessor is not the device's last message in this conversation, whose
-    /// [`Fingerprint`](crate::Fingerprint) is `last`.
+    /// The predecessor that the send names is not the device's last message in this conversation.
+    /// `last` is the [`Fingerprint`](crate::Fingerprint) of the actual last message.
     WrongPredecessor { last: u64 } = "wrong_predecessor",
-    /// The position is beyond the last one, `last`.
+    /// The position in the command is beyond the last existing position, which is `last`.
     BeyondEnd { last: Seq } = "beyond_end",
     /// A user or group already has this name.
     NameTaken = "name_taken",
@@ -120,7 +121,7 @@ refusals! {
     NotAllowed = "not_allowed",
     /// The backend has not given the user's role in this managed group the `missing` permissions.
     LacksPermission { missing: crate::Permissions } = "lacks_permission",
-    /// Only its owners and admins may post in this channel.
+    /// Only the channel's owners and admins may post in it.
     PostingNotAllowed = "posting_not_allowed",
     /// The last owner cannot leave a channel that has other members but no admin.
     LastOwner = "last_owner",
@@ -160,8 +161,8 @@ refusals! {
     StaleEpoch { epoch: Epoch } = "stale_epoch",
     /// A member was removed, so a handshake is required before further messages.
     RekeyDue = "rekey_due",
-    /// The handshake was created from an outdated member list; its author must catch up to
-    /// `change`.
+    /// The handshake was created from an outdated member list. Its author must first catch up on
+    /// the conversation's changes up to number `change`.
     StaleMembers { change: ChangeNumber } = "stale_members",
     /// At most `limit` users can react to a message.
     TooManyReactions { limit: u64 } = "too_many_reactions",

@@ -1,9 +1,9 @@
 //! Data types for push notifications to offline users: registrations, notifications and dead
 //! letters. The user state machine applies the commands.
 //!
-//! A stored notification names the new messages, and has none of their content. The sender needs the
-//! secrets of a registration (a webhook's signing key, a private endpoint URL) in full, so they are
-//! part of the replicated state. Rows are encrypted at rest.
+//! A stored notification identifies the new messages, but contains none of their content. The node
+//! that sends a notification needs the registration's secrets (a webhook's signing key, a private
+//! endpoint URL) in full, so they are part of the replicated state. Rows are encrypted at rest.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -123,7 +123,7 @@ impl PushAddress {
     }
 }
 
-/// The latest registration of a [`PushAddress`] among all users (decision 0089).
+/// Records who most recently registered a [`PushAddress`], out of all users (decision 0089).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushClaim {
     /// The user who registered the address.
@@ -134,8 +134,9 @@ pub struct PushClaim {
     pub at: Timestamp,
 }
 
-/// Replaces the `stored` claim with `new`, where `None` is no claim. Refuses with
-/// [`Refusal::NotAllowed`] unless the stored claim is `expected`.
+/// Compare-and-set on a push claim: replaces `stored` with `new`, or refuses with
+/// [`Refusal::NotAllowed`] if `stored` differs from `expected`. `None` means that there is no
+/// claim.
 pub fn replace_push_claim(
     stored: &mut Option<PushClaim>,
     at: Timestamp,
@@ -160,7 +161,8 @@ pub struct PushRegistration {
     pub created_at: Timestamp,
     /// The number of the newest notification. Numbers start at 1.
     pub last: u64,
-    /// All notifications up to this number were delivered or given up. `done <= last`.
+    /// Every notification up to this number has been delivered, or its delivery was abandoned.
+    /// `done <= last`.
     pub done: u64,
     /// The newest notifications by number, including all after `done`.
     pub notifications: BTreeMap<u64, PushNotification>,
@@ -168,11 +170,12 @@ pub struct PushRegistration {
     pub notified_seqs: BTreeMap<ConversationId, Seq>,
     /// Undeliverable notifications by number.
     pub dead_letters: BTreeMap<u64, DeadLetter>,
-    /// What a phone was last told to show. Empty for webhooks and browsers.
+    /// The alerts and badge that were last sent to the phone. Empty for webhooks and browsers.
     pub display: PushDisplay,
 }
 
-/// What a phone may be showing, kept so that it can be corrected (decision 0099).
+/// The alerts and badge that a phone may be showing. They are stored so that the server can correct
+/// them on the phone when they become outdated (decision 0099).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushDisplay {
     /// One alert for each conversation, oldest first, and at most
@@ -182,7 +185,7 @@ pub struct PushDisplay {
     pub badge: u64,
 }
 
-/// The version of a message that a notification shows.
+/// Identifies the message that a notification shows, and which edit of that message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushAlert {
     /// The message's conversation.
@@ -194,7 +197,8 @@ pub struct PushAlert {
 }
 
 impl PushDisplay {
-    /// Replaces or removes the alert of `conversation`. Forgets the oldest alert if there is no room.
+    /// Replaces or removes the alert of `conversation`. If the list is full, the oldest alert is
+    /// dropped.
     pub fn set_alert(&mut self, conversation: ConversationId, alert: Option<PushAlert>) {
         self.alerts.retain(|old| old.conversation != conversation);
         self.alerts.extend(alert);
@@ -264,17 +268,18 @@ pub enum PushCommand {
     Remove,
     /// Queues one notification per item, each with the next number.
     Notify {
-        /// The newest notification number that the proposer saw. The command is refused if it is
-        /// stale.
+        /// The newest notification number that the proposer saw. The command is refused if this is
+        /// no longer the registration's newest number.
         after: u64,
         /// The newest seq of each conversation to notify about.
         items: Vec<(ConversationId, Seq)>,
     },
     /// Marks notifications as delivered.
     MarkPushed {
-        /// The value of `done` when the first of them was sent.
+        /// The value of `done` when the first of these notifications was sent.
         after: u64,
-        /// The new value of `done`. Equals `after` if only corrections were sent.
+        /// The new value of `done`. It equals `after` if no new notification was sent, but only
+        /// corrections to the alerts or badge that the phone shows.
         up_to: u64,
         /// Replaces the registration's `display`. Needs feature level 2.
         display: Option<PushDisplay>,

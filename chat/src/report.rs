@@ -1,7 +1,7 @@
 //! Reports of messages to the application's moderators.
 //!
-//! All reports are in one slot, which numbers them. Each holds a copy of the message, so it
-//! outlives a deletion by the author.
+//! All reports are stored in one slot, where they are numbered. Each report holds a copy of the
+//! message, so the reported content remains available if the author deletes the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub const REPORTS_SLOT: u16 = 0;
 /// The numbers of one user's open reports, by message.
 pub type OpenReports = BTreeMap<CanonicalId, u64>;
 
-/// A report, with the message as it read when it was reported.
+/// A report, with a copy of the message as it was when it was reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The user who reported the message.
@@ -35,9 +35,9 @@ pub struct Report {
     pub text: String,
     /// The message is encrypted, so `text` is only what the reporter claims.
     pub unverified: bool,
-    /// The file name of each attachment, or its URI if it has none.
+    /// The file name of each attachment, or the attachment's URI if it has no file name.
     pub attachments: Vec<String>,
-    /// What else the reporter saw.
+    /// The other parts of the message that the reporter saw.
     pub context: ReportContext,
 }
 
@@ -48,7 +48,8 @@ pub struct ReportContext {
     pub sender_name: String,
     /// The URIs of the attachments.
     pub attachment_uris: Vec<String>,
-    /// The uploaded files among them. The report [holds](crate::Asset::holds) each.
+    /// The attachments that are uploaded files. The report [holds](crate::Asset::holds) each of
+    /// them, which keeps it from being deleted.
     pub files: Vec<Attachment>,
     /// The application's data, including edits.
     pub custom: Option<CustomData>,
@@ -71,8 +72,11 @@ pub enum ReportCommand {
     Delete(u64),
 }
 
-/// Numbers a new report. `last` is the number of the latest report ever created, and `open` belongs
-/// to the reporter. If the outcome is accepted, both have changed and the caller stores the report.
+/// Assigns a number to a new report.
+///
+/// `last` is the number of the latest report ever created, and `open` holds the reporter's open
+/// reports. If the report is accepted, this function updates both, and the caller stores the
+/// report.
 ///
 /// The outcome's `order` is the report's number. A second report of a message by the same user is a
 /// duplicate while the first one is open.

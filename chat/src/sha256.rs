@@ -1,7 +1,8 @@
-//! SHA-256 by ring, whose assembly is also fast on processors without SHA instructions.
+//! Computes SHA-256 with the `ring` crate, whose assembly code is fast even on processors without
+//! SHA instructions.
 //!
-//! The browser's encryption module uses `sha2` instead, because ring needs a C compiler for
-//! WebAssembly.
+//! The browser's encryption module uses `sha2` instead, because `ring` needs a C compiler to build
+//! for WebAssembly.
 
 #[cfg(not(target_family = "wasm"))]
 use ring::digest::{Context, SHA256};

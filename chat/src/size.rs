@@ -1,7 +1,8 @@
-//! The size and count limits that a command can exceed by itself, whatever the state.
+//! Checks the size and count limits that depend only on the command, not on any state.
 //!
-//! Each state machine checks them before anything else, and a node checks them before proposing, so
-//! such a command never reaches the log. The matches have no wildcard: a new command must be listed.
+//! Each state machine runs these checks before anything else. A node also runs them before
+//! proposing, so a command that exceeds a limit never reaches the log. The `match` expressions have
+//! no wildcard arm, so that each new command must be added to them.
 
 use crate::limits::{
     ATTACHMENTS_MAX, AVATAR_BYTES_MAX, CHANNEL_BATCH_MAX, CLIENT_TIMESTAMP_BYTES_MAX,

@@ -1,6 +1,8 @@
-//! Conversation ids and hash slots. An id is derived from names alone, so two users who write to
-//! each other concurrently end up in the same conversation, and any node can compute a key's slot
-//! without a lookup.
+//! Conversation ids and hash slots.
+//!
+//! A conversation's id is derived only from the ids of its two users, or from the id of its group.
+//! Two users who write to each other concurrently therefore end up in the same conversation, and
+//! any node can compute a key's slot without a lookup.
 
 use std::fmt;
 use std::str::FromStr;
@@ -37,7 +39,7 @@ impl UserId {
 pub struct ConversationId(#[serde(with = "serde_bytes")] [u8; 16]);
 
 impl ConversationId {
-    /// The id that sorts first, as a bound of ranges.
+    /// The id that sorts before all others, for use as a range bound.
     pub const MIN: Self = Self([0; 16]);
 
     /// Returns the id of the direct conversation of two users, in either order. Both may be the
@@ -79,7 +81,8 @@ impl ConversationId {
     }
 }
 
-/// SHA-256 of a domain and length-prefixed names, so that different lists hash differently.
+/// Returns the SHA-256 of a domain prefix followed by `names`. Each name is length-prefixed, so
+/// that different lists of names hash differently.
 fn hash_names(domain: &[u8], names: &[&str]) -> [u8; 32] {
     let mut hash = Sha256::new();
     hash.update(domain);

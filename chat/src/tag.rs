@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The longest tag, in bytes.
 pub const TAG_BYTES_MAX: usize = 128;
-/// The most tags on one group. They are part of its head, which every message rewrites.
+/// The maximum number of tags on one group. Tags are stored in the group's head, which must stay
+/// small because it is rewritten for every message.
 pub const TAGS_MAX: usize = 16;
 
 /// A label such as `open` or `agent:ann`. Tags are compared byte by byte.

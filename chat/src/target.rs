@@ -1,21 +1,24 @@
-//! The parts of a stored message that decide whether a change of it is accepted.
+//! Defines the parts of a stored message that are needed to decide whether a change to that message
+//! is accepted.
 //!
-//! A change is a few bytes, and its target may be hundreds of KiB. So a caller may prefetch only the
-//! parts that [`missing_target_part`](crate::missing_target_part) asks for (decision 0088).
+//! A change is a few bytes, while its target message may be hundreds of KiB. To avoid reading the
+//! whole message, a caller may prefetch only the parts that
+//! [`missing_target_part`](crate::missing_target_part) asks for (decision 0088).
 
 use std::collections::BTreeSet;
 
 use crate::limits::REACTIONS_MAX;
 use crate::{ChangeNumber, Message, MessagePatch, PrefetchedRows, Salt, UserId};
 
-/// What the checks need of a message. Only an erasure changes it.
+/// The fields of a message that are needed to check an edit, deletion, reaction or pin. These
+/// fields stay the same until the message is erased.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageHeader {
     pub(crate) sender: UserId,
     pub(crate) is_system: bool,
     /// Whether it is an MLS handshake, which is never deleted.
     pub is_handshake: bool,
-    /// `None` once the content is erased.
+    /// The message's salt, or `None` once the content is erased.
     pub(crate) salt: Option<Salt>,
     /// The size of the body, as [`Body::byte_len`](crate::Body::byte_len) counts it.
     pub body_bytes: usize,
@@ -33,12 +36,13 @@ impl From<&Message> for MessageHeader {
     }
 }
 
-/// What the checks need of a [`MessagePatch`].
+/// The fields of a [`MessagePatch`] that are needed to check a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PatchSummary {
     pub(crate) deleted: Option<ChangeNumber>,
     pub(crate) edit_count: usize,
-    /// The users who have reacted, if there is no room for another.
+    /// The users who have reacted, if the message has reached the limit on reactions. Only these
+    /// users can then set a reaction. `None` while the message is below the limit.
     pub only_reactors: Option<BTreeSet<UserId>>,
 }
 

@@ -1,7 +1,8 @@
-//! The unread index: who sent each message and whom it mentions, stored apart from the bodies so that
-//! counting reads a few small rows (decision 0096).
+//! The unread index, which records who sent each message and whom it mentions.
 //!
-//! It has only the messages that [notify](Message::notifies) anyone, and no imported or expired ones.
+//! It is stored separately from the message bodies, so that counting unread messages reads only a
+//! few small rows (decision 0096). It contains only messages that [notify](Message::notifies)
+//! someone. Imported and expired messages are left out.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +13,15 @@ use crate::message::Message;
 use crate::number::Seq;
 use crate::sha256::Sha256;
 
-/// How many consecutive seqs share a block. Each message rewrites its block.
+/// How many consecutive seqs are stored in one block of the index. Adding a message rewrites its
+/// whole block.
 pub const UNREAD_BLOCK_SEQS: u64 = 32;
 
 const HASH_BYTES: usize = 6;
 /// An item starts with the offset of its seq in the block, and the number of its mentions.
 const ITEM_HEADER_BYTES: usize = 2;
-/// This bit of that number is set if the message mentions all members. So `@all` takes no space, however
-/// many members there are.
+/// This bit of an item's mention count is set if the message mentions all members. `@all` therefore
+/// takes no extra space, however many members there are.
 const MENTIONS_ALL: u8 = 0x80;
 
 const _: () =
@@ -90,7 +92,7 @@ impl UnreadItem<'_> {
         self.0[ITEM_HEADER_BYTES..].starts_with(&user.0)
     }
 
-    /// Returns whether the message mentions `user`, by name or with all members.
+    /// Returns whether the message mentions `user`, either by name or by mentioning all members.
     pub fn mentions(self, user: UserHash) -> bool {
         let mut named = self.0[ITEM_HEADER_BYTES..].chunks(HASH_BYTES).skip(1);
         self.mentions_all() || named.any(|hash| hash == user.0)
@@ -107,13 +109,14 @@ impl UnreadBlock {
         seq.0 / UNREAD_BLOCK_SEQS
     }
 
-    /// Reads a stored block. Returns `None` if it ends within an item.
+    /// Parses a stored block. Returns `None` if `bytes` ends in the middle of an item.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let block = Self(bytes.to_vec());
         (block.items().map(|item| item.0.len()).sum::<usize>() == bytes.len()).then_some(block)
     }
 
-    /// Returns the stored form, or `None` for an empty block, which has no row.
+    /// Returns the stored form. Returns `None` for an empty block, because empty blocks are not
+    /// stored.
     pub fn into_bytes(self) -> Option<Vec<u8>> {
         Some(self.0).filter(|bytes| !bytes.is_empty())
     }
@@ -129,7 +132,8 @@ impl UnreadBlock {
         })
     }
 
-    /// Appends `message`, which follows all others of the block, unless it notifies nobody.
+    /// Appends `message` to the block, unless it notifies nobody. It must have a higher seq than
+    /// all other messages in the block.
     pub fn push(&mut self, message: &Message) {
         if message.has_content() && !message.body.is_silent() {
             let (sender, body) = (UserHash::new(&message.sender), &message.body);

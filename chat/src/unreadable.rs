@@ -1,7 +1,10 @@
-//! The messages that a member has confirmed without being able to decrypt them.
+//! A set of seq ranges that records which messages a member has confirmed without being able to
+//! decrypt them.
 //!
-//! The set is bounded. When it overflows, the closest ranges are merged, so it may gain messages
-//! but never loses one: a receipt errs towards "not read".
+//! The number of ranges is bounded. When there are too many, the ranges that are closest to each
+//! other are merged. The set may thus gain messages that were readable, but never loses an
+//! unreadable one. As a result, a receipt may wrongly say "not read", but never wrongly says
+//! "read".
 
 use std::fmt;
 
@@ -75,7 +78,9 @@ impl UnreadableRanges {
             touches
         });
         if ranges.len() > UNREADABLE_RANGES_MAX {
-            // Closes the narrowest gaps, and of equally narrow ones the oldest.
+            // There are too many ranges, so merge the neighbors that have the narrowest gaps
+            // between them. Among gaps of equal width, the one with the lowest seqs is closed
+            // first.
             let gaps = ranges.windows(2).map(|pair| (pair[1].0.0 - pair[0].1.0, pair[1].0));
             let mut gaps: Vec<_> = gaps.collect();
             gaps.sort_unstable();

@@ -38,21 +38,23 @@ use session::{
 };
 pub use undated_tokens::{UndatedToken, UndatedTokens};
 
-/// How an account was created. It never changes, and a credential of another origin does not open
-/// the account (decision 0048).
+/// How an account was created. The origin never changes, and a credential of a different origin
+/// cannot be used to sign in to the account (decision 0048).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountOrigin {
     /// A person registered it with a password.
     Password,
     /// The application's backend provisioned it.
     Backend,
-    /// The first token of the issuer with this `iss` claim created it. Never empty.
+    /// The account was created by the first token from an issuer. The string is the issuer's `iss`
+    /// claim, and is never empty.
     Issuer(String),
 }
 
 impl AccountOrigin {
-    /// Whether tokens of `issuer` open an account of this origin. `is_application` says that it is
-    /// the issuer of the application whose backend provisions accounts.
+    /// Returns whether tokens from `issuer` can sign in to an account of this origin.
+    /// `is_application` is true if `issuer` belongs to the application whose backend provisions
+    /// accounts.
     pub fn admits_issuer(&self, issuer: &str, is_application: bool) -> bool {
         match self {
             Self::Password => false,
@@ -61,7 +63,8 @@ impl AccountOrigin {
         }
     }
 
-    /// Whether the account belongs to the application, whose issuer is `application_issuer`.
+    /// Returns whether the account belongs to the application that uses Synod. `application_issuer`
+    /// is that application's token issuer, if it has one.
     pub fn is_application(&self, application_issuer: Option<&str>) -> bool {
         *self == Self::Backend
             || application_issuer.is_some_and(|issuer| self.admits_issuer(issuer, true))
@@ -74,7 +77,7 @@ pub enum AccountState {
     /// The account is in normal use.
     #[default]
     Active,
-    /// No credential opens the account until the suspension is lifted.
+    /// Nobody can sign in to the account, with any credential, until the suspension is lifted.
     Suspended,
     /// The account is gone for good. Its record remains, so that the id is never used again.
     Deleted,
@@ -106,20 +109,27 @@ pub struct User {
     pub hide_presence: bool,
     /// The display name; empty if none is set.
     pub display_name: String,
-    /// The digest of the avatar, whose bytes have a row of their own.
+    /// The digest of the avatar. The image itself is stored in a separate row.
     pub avatar: Option<Digest>,
     /// The application's own data about the user.
     pub custom: Option<CustomData>,
-    /// The newest `name` claim of an issuer's token that was applied.
+    /// The newest `name` claim that was applied to this account, out of those in the issuer's
+    /// tokens.
     pub issuer_name: Option<IssuerName>,
-    /// The latest devices of an issuer that were replaced at the device limit, and when; at most
-    /// [`DEVICES_MAX`](crate::limits::DEVICES_MAX).
+    /// The devices that were most recently evicted because the user reached the device limit, with
+    /// the time of each eviction.
+    ///
+    /// Only devices that signed in with an issuer's token are recorded, and at most
+    /// [`DEVICES_MAX`](crate::limits::DEVICES_MAX) of them.
     pub evicted_devices: BTreeMap<DeviceId, Timestamp>,
-    /// When the password was last changed or a session without a refresh token last ended. Older
-    /// issuer tokens can no longer open a session, so a signed-out device cannot return with its
-    /// old token.
+    /// The last time that the password was changed, or that a session without a refresh token
+    /// ended.
+    ///
+    /// An issuer's token from before this time can no longer open a session, so a signed-out device
+    /// cannot sign in again with its old token.
     pub signed_out_at: Timestamp,
-    /// When the issuer's tokens that state no time of issue were first presented.
+    /// For the issuer's tokens that do not state when they were issued: the time at which each was
+    /// first presented.
     pub undated_tokens: UndatedTokens,
     /// The last recorded activity of each device. Stored apart from the device rows, which are too
     /// large to rewrite on every update.
@@ -130,11 +140,12 @@ pub struct User {
     pub list: ListHead,
     /// The entries of that list that were [prefetched](UserCommand::list_entries_to_prefetch).
     pub conversations: BTreeMap<ConversationId, ConversationListEntry>,
-    /// The users whom this user has blocked, and some whom they have unblocked.
+    /// The user's block list. It has the users who are blocked, and also keeps entries for some
+    /// users whose block was lifted.
     pub blocks: BTreeMap<UserId, BlockListEntry>,
     /// The user's push registrations.
     pub pushes: BTreeMap<PushId, PushRegistration>,
-    /// The work that ended sessions or the account's deletion have left.
+    /// The cleanup work that is still pending after sessions ended or the account was deleted.
     pub cleanup: Cleanup,
 }
 
@@ -147,31 +158,44 @@ pub struct Device {
     pub created_at: Timestamp,
     /// The digest of the currently valid refresh token.
     pub refresh_digest: Digest,
-    /// The last seq of the conversation of each live list entry when the session was opened. Delivery starts after it,
-    /// and the device pages back for older messages. If the conversation could not be read then, the
+    /// The device's starting point in each conversation whose list entry was live when the session
+    /// was opened: the conversation's last seq at that time.
+    ///
+    /// The device is sent only the messages after this seq. To get older messages, it requests
+    /// pages of the history. If the conversation could not be read when the session was opened, the
     /// value is [`Self::START_AT_SIGN_IN`] or [`Self::START_AT_UNDELIVERED`].
     pub start_seqs: BTreeMap<ConversationId, Seq>,
-    /// Where it starts in the others; see [`Self::start_seq`]. `None` for a session of version 0.1,
-    /// whose `start_seqs` has every conversation.
+    /// Determines where the device starts in the conversations that are not in `start_seqs`; see
+    /// [`Self::start_seq`].
+    ///
+    /// `None` for a session opened by version 0.1, whose `start_seqs` has every conversation.
     pub list_start: Option<ListStart>,
-    /// The version that the sign-in gave the list; 0 without `list_start`.
+    /// The version of the conversation list right after this device signed in; 0 if `list_start` is
+    /// `None`.
     pub list_version: ListVersion,
     /// The MLS key package with which other members add the device to an encrypted conversation;
     /// empty if it has none.
     #[serde(with = "serde_bytes")]
     pub key_package: Vec<u8>,
-    /// [`User::signed_out_at`] when an issuer's token opened this session; 0 if there was none. The
-    /// device id is the same in every session, so this keeps older tokens revoked.
+    /// The value that [`User::signed_out_at`] had when an issuer's token opened this session; 0 if
+    /// it was not set or no such token was used.
+    ///
+    /// A device that signs in with an issuer's token has the same id in every session, so the id
+    /// cannot tell the tokens of an earlier session from current ones. Tokens issued up to this
+    /// time stay revoked.
     pub tokens_revoked_at: Timestamp,
 }
 
 impl Device {
-    /// In [`Self::start_seqs`]: the device starts with the first message since its creation.
+    /// A marker in [`Self::start_seqs`]: the device starts with the first message sent after the
+    /// device was created.
     pub const START_AT_SIGN_IN: Seq = Seq(u64::MAX);
-    /// Likewise, but earlier if there are messages that no device of the user has received.
+    /// Like `START_AT_SIGN_IN`, but the device starts earlier if there are messages that none of
+    /// the user's devices has received.
     pub const START_AT_UNDELIVERED: Seq = Seq(u64::MAX - 1);
 
-    /// Returns whether a value of [`Self::start_seqs`] is one of these two and not a position.
+    /// Returns whether a value of [`Self::start_seqs`] is one of the two markers,
+    /// `START_AT_SIGN_IN` or `START_AT_UNDELIVERED`, rather than a real seq.
     pub fn is_deferred_start(start: Seq) -> bool {
         start >= Self::START_AT_UNDELIVERED
     }
@@ -211,16 +235,19 @@ pub enum UserCommand {
         /// How the account is created.
         origin: AccountOrigin,
     },
-    /// Creates or updates an account of the application. Refused with [`Refusal::NameTaken`] if the
-    /// id belongs to a group or to an account of another origin.
-    /// [`CommitInfo::order`] is 1 if the account was created.
+    /// Creates or updates an account on behalf of the application's backend.
+    ///
+    /// Refused with [`Refusal::NameTaken`] if the id belongs to a group or to an account of another
+    /// origin. [`CommitInfo::order`] is 1 if the account was created.
     Provision {
-        /// The application's issuer, if it has one. Its accounts may be updated too.
+        /// The application's token issuer, if it has one. The command may also update an account
+        /// that a token of this issuer created.
         application_issuer: Option<String>,
         /// The fields to set.
         update: AccountUpdate,
     },
-    /// Creates an empty, suspended account of the application, in place of one that a repair has lost.
+    /// Creates an empty, suspended account that belongs to the application. It replaces an account
+    /// that was lost in a repair.
     CreateSuspended,
     /// Opens a session without a password, at the request of the application or an operator.
     MintSession {
@@ -247,13 +274,16 @@ pub enum UserCommand {
     },
     /// Applies the `name` claim of an issuer's token; see [`IssuerName::is_news`].
     SetIssuerName(IssuerName),
-    /// Records that an issuer's token without a time of issue was presented. [`CommitInfo::at`] is
-    /// the time that stands in for it. Needs feature level 3.
+    /// Records that a client presented an issuer's token that does not state when it was issued.
+    /// Needs feature level 3.
+    ///
+    /// In the outcome, [`CommitInfo::at`] is the time to treat as the token's time of issue.
     RecordUndatedToken(UndatedToken),
     /// Signs a device in with the password.
     OpenSession {
         /// The hash that the password was verified against. The command is refused
-        /// ([`Refusal::NotAllowed`]) if the account has another hash when it commits.
+        /// ([`Refusal::NotAllowed`]) if the account's hash has changed by the time the command is
+        /// applied.
         password_hash: String,
         /// Where the sign-in came from.
         address: AddressDigest,
@@ -291,32 +321,41 @@ pub enum UserCommand {
         /// The change that added the user to the conversation; 0 if there was none or it is
         /// unknown.
         joined: ChangeNumber,
-        /// Whether to count it in [`ListHead::unsolicited`], unless `adder` says otherwise.
+        /// Whether to count the addition in [`ListHead::unsolicited`]. See `adder` for an
+        /// exception.
         is_unsolicited: bool,
-        /// Who has added the user, if that `is_unsolicited`. Needs feature level 3.
+        /// Who added the user, if `is_unsolicited` is set. Needs feature level 3.
         ///
-        /// The proposer of the addition and the outbox both name the adder, and either may come first, or
-        /// alone. So such a command counts only if it creates the entry. In version 0.2 only the proposer's
-        /// command counted, and one without an adder still counts even if the list has the entry already.
+        /// The same addition can reach the list twice: directly from the node that proposed it, and
+        /// through the outbox of the conversation's shard. Both commands name the adder, they may
+        /// arrive in either order, and one of them may not arrive at all. To count the addition
+        /// exactly once, a command with an adder is counted as unsolicited only if it creates the
+        /// list entry.
+        ///
+        /// A command without an adder keeps the behavior of version 0.2, in which only the
+        /// proposer's command was counted. It is counted even if the list already has the entry.
         adder: Option<Adder>,
     },
-    /// Stores a conversation's summary in its entry, which thereby becomes dormant. Refused with
-    /// [`Refusal::NotAllowed`] if the summary may be out of date.
+    /// Stores a summary of a conversation in its list entry. The entry becomes dormant: requests
+    /// use the summary instead of looking up the conversation.
+    ///
+    /// Refused with [`Refusal::NotAllowed`] if the summary may be out of date.
     UpdateSummary {
         /// The conversation.
         conversation: ConversationId,
         /// Its state, as it concerns this user.
         update: SummaryUpdate,
     },
-    /// Makes an entry live, because its conversation has changed. Needs feature level 3.
+    /// Marks a list entry's summary as outdated, because the conversation has changed. The entry
+    /// becomes live: requests look up the conversation again. Needs feature level 3.
     WakeEntry {
         /// The conversation.
         conversation: ConversationId,
         /// Identifies the change, so that a repetition of this command has no effect.
         wake: WakeId,
     },
-    /// Forgets an entry's summary, and when the user joined. That is for a deleted user, and for a
-    /// conversation and a list of which one has gone back in time.
+    /// Discards an entry's summary and its record of when the user joined. Used for a deleted user,
+    /// and when either the conversation or the list has been rolled back to an earlier state.
     DiscardSummary {
         /// The conversation.
         conversation: ConversationId,
@@ -325,8 +364,8 @@ pub enum UserCommand {
     RemoveFromList {
         /// The conversation to remove.
         conversation: ConversationId,
-        /// A change as of which the user was not a member. The entry stays if a later change added
-        /// the user again. 0 removes it unconditionally.
+        /// A change number at which the user was known not to be a member. If a later change added
+        /// the user again, the entry is kept. 0 removes the entry unconditionally.
         left: ChangeNumber,
     },
     /// Sets which messages of a listed conversation notify the user.
@@ -335,7 +374,8 @@ pub enum UserCommand {
         conversation: ConversationId,
         /// The new level. [`NotificationLevel::Mentions`] needs feature level 3.
         level: NotificationLevel,
-        /// The conversation's last seq. If the level rises, only later messages cause notifications.
+        /// The conversation's last seq. If the new level notifies of more messages than the old
+        /// one, only messages after this seq cause notifications.
         last_seq: Seq,
     },
     /// Pins or archives a conversation on the user's list, or undoes that.
@@ -347,14 +387,14 @@ pub enum UserCommand {
         /// Its new value.
         on: bool,
     },
-    /// Records that the user has imported messages in a conversation, so that their export and their
-    /// erasure find it although they are not a member.
+    /// Records that a conversation has imported messages from this user, so that exporting or
+    /// erasing the user's data finds the conversation even though the user is not a member.
     RecordParticipation {
         /// The conversation.
         conversation: ConversationId,
     },
-    /// Moves the positions of devices and push registrations back to the end of a conversation that
-    /// has lost messages in a repair.
+    /// Lowers the positions that the user's devices and push registrations have in a conversation
+    /// to `last_seq`. Used after the conversation has lost its latest messages in a repair.
     Rewind {
         /// The conversation.
         conversation: ConversationId,
@@ -405,9 +445,10 @@ pub enum UserCommand {
         /// The token's issuer. The command is refused ([`Refusal::NotAllowed`]) unless this issuer
         /// is the account's origin.
         issuer: String,
-        /// Whether it is the application's issuer, which also opens provisioned accounts.
+        /// Whether `issuer` is the application's own issuer. Its tokens can also sign in to
+        /// accounts that the backend provisioned.
         is_application: bool,
-        /// The device id, which is the same for the same token.
+        /// The device id. The same token always results in the same device id.
         device: DeviceId,
         /// The device's display name.
         name: String,
@@ -428,14 +469,15 @@ pub enum UserCommand {
     },
     /// Deletes the account for good, and ends its sessions.
     Delete {
-        /// Whether to erase the user's messages too. It can be requested later, but not withdrawn.
+        /// Whether to erase the user's messages too. A later `Delete` command can still request the
+        /// erasure, but cannot cancel it.
         erase: bool,
     },
     /// Records a complete pass of the cleanup worker.
     FinishCleanup {
         /// [`Cleanup::requested`] at the start of the pass.
         requested: u64,
-        /// The pass covered the devices that ended up to this time.
+        /// The pass handled all devices whose sessions had ended by this time.
         ended_up_to: Timestamp,
     },
     /// Applies a command to one of the user's push registrations.
@@ -465,18 +507,23 @@ pub struct UserApplyResult {
 }
 
 /// The rows of a user that a command changed. The row of a device that no longer exists must be
-/// deleted. The caller compares [`User::list`] and the prefetched entries with what it had read.
+/// deleted.
+///
+/// To find changes to the conversation list, the caller compares [`User::list`] and the prefetched
+/// entries with the values that it had read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserWriteSet {
     /// Whether the account row changed.
     pub account: bool,
     /// Whether the settings row changed.
     pub settings: bool,
-    /// Whether the avatar changed. The command has the new image, unless the avatar was removed.
+    /// Whether the avatar changed. Unless it was removed, the caller takes the new image from the
+    /// command.
     pub avatar: bool,
     /// The devices whose rows changed.
     pub devices: BTreeSet<DeviceId>,
-    /// The conversation whose list entry changed in more than its push mark.
+    /// The conversation whose list entry changed. Not set if the only change is to the entry's
+    /// `notified` seq (its push mark).
     pub list_entry: Option<ConversationId>,
     /// Whether [`User::cleanup`] changed, which is stored in the account row.
     pub cleanup: bool,
@@ -543,13 +590,14 @@ pub enum UserEvent {
         /// The removed conversation.
         conversation: ConversationId,
     },
-    /// A conversation was pinned or archived, that was undone, or its notification level was set.
+    /// The user pinned, unpinned, archived or unarchived a conversation, or set its notification
+    /// level.
     FlagsChanged(EntryFlags),
-    /// The user has deleted a conversation's history for themselves, or their mark that it is unread has
-    /// changed. The conversation's shard publishes this, and not the user's.
+    /// The user has deleted a conversation's history for themselves, or has set or cleared its
+    /// unread mark. This event is published by the conversation's shard, not by the user's shard.
     PrivateChange(ConversationId, crate::PrivateChange),
-    /// The list has learnt that some device may lack something in a conversation: a summary says so,
-    /// or a dormant entry was woken.
+    /// A device may be missing messages or changes of a conversation. Published when a new summary
+    /// shows that a device is behind, or when a dormant entry is woken.
     BacklogListed {
         /// The conversation.
         conversation: ConversationId,
@@ -741,7 +789,8 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::SetListFlag { conversation, flag, on } => {
             conversation_list::set_flag(user, at, *conversation, *flag, *on)
         }
-        // The shard writes the row, which is not part of this state.
+        // The user's state does not change. The shard itself writes the participation row, which is
+        // not part of `User`.
         UserCommand::RecordParticipation { .. } => no_op(at),
         UserCommand::Rewind { conversation, last_seq } => {
             conversation_list::rewind(user, at, *conversation, *last_seq)
@@ -797,7 +846,7 @@ fn open_password_session(
     id: DeviceId,
     device: Device,
 ) -> UserApplyResult {
-    // Verifying a password takes long enough for a password change to commit meanwhile.
+    // The password may have changed since the proposer verified it, because verification is slow.
     if password_hash != user.password_hash {
         return refused(Refusal::NotAllowed);
     }
@@ -859,7 +908,8 @@ fn change_password(
 
 fn sign_out(user: &mut User, at: Timestamp, password_hash: Option<&str>) -> UserApplyResult {
     if let Some(hash) = password_hash {
-        // Hashes are salted, so this is a retry. It must not end sessions opened since.
+        // Hashes are salted, so an identical hash means that this command is a retry. A retry must
+        // not end the sessions opened since the first attempt.
         if user.password_hash == hash {
             return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
         }

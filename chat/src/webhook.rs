@@ -1,5 +1,5 @@
-//! The state machine of the cluster's webhooks: consumers of the event feed whose position is
-//! replicated.
+//! The state machine of the cluster's webhooks. A webhook is a consumer of the event feed, and the
+//! cluster replicates its position in the feed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,9 +10,11 @@ use crate::feed::EventType;
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 
-/// The slot that stores all webhooks. The leader of its shard delivers to them.
+/// The slot that stores all webhooks. The leader of this slot's shard delivers the events to the
+/// webhooks' endpoints.
 pub const WEBHOOK_SLOT: u16 = 0;
-/// Maximum number of webhooks. Each reads the whole feed on one node.
+/// Maximum number of webhooks. It is low because, for each webhook, a single node reads the whole
+/// event feed.
 pub const WEBHOOKS_MAX: usize = 16;
 
 /// The webhooks of a cluster, by their random ids.
@@ -58,8 +60,8 @@ pub struct WebhookProgress {
 pub enum WebhookCommand {
     /// Creates the webhook.
     Create(Webhook),
-    /// Replaces its delivery state. A former leader's late command can move the cursor back, which
-    /// only repeats events.
+    /// Replaces the webhook's delivery state. A delayed command from a former leader can move the
+    /// cursor back. The only effect is that some events are delivered again.
     SetProgress(WebhookProgress),
     /// Deletes the webhook.
     Delete,

@@ -412,7 +412,8 @@ fn import_of_version_0_1_still_adds_its_sender_to_the_loaded_state() {
 }
 
 proptest! {
-    /// Erasure and export rely on each user's count of messages.
+    /// Checks that each post is counted exactly once in its author's message count. Erasing and
+    /// exporting a user's data rely on that count.
     #[test]
     fn every_post_is_counted_in_one_place(
         steps in prop::collection::vec((0..8_u8, 0..4_usize, 0..4_usize), 1..80),
@@ -445,7 +446,8 @@ proptest! {
         }
     }
 
-    /// The model is each member's read marker. The harness checks the rest after every command.
+    /// The reference model tracks only each member's read marker. The harness checks the other
+    /// invariants after every command.
     #[test]
     fn channels_match_the_model(
         steps in prop::collection::vec((0..7_u8, 0..4_usize, 0..4_usize), 1..80),

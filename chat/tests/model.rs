@@ -261,7 +261,8 @@ impl Harness {
             },
             Step::Expire { up_to, .. } => Command::Expire {
                 up_to: Seq(*up_to),
-                // A direct conversation's own period never expires a prefix.
+                // `Expire` ignores a direct conversation's own retention period. To make its
+                // messages expire, pass that period as the cluster-wide one.
                 cluster_retention: Some(Retention(self.model.retention_secs))
                     .filter(|period| direct && period.0 > 0),
             },
@@ -331,8 +332,8 @@ impl Harness {
         }
     }
 
-    /// Checks that only messages past the retention period expire, and that the checkpoint is
-    /// the chain value of the last.
+    /// Checks that only messages past the retention period expire, and that the checkpoint is the
+    /// hash chain value of the last expired message.
     fn compare_expiry(
         &mut self,
         before: Option<&Conversation>,
@@ -424,7 +425,8 @@ fn user(number: usize) -> UserId {
     UserId::parse(USERS[number]).expect("valid")
 }
 
-/// Devices 0 and 1 of user 0, 2 and 3 of user 1, and so on.
+/// Returns the id of one of a user's two devices. User 0 has devices 0 and 1, user 1 has devices 2
+/// and 3, and so on.
 fn device_of(user: usize, device: u64) -> DeviceId {
     DeviceId(user as u64 * 2 + device)
 }

@@ -1,4 +1,5 @@
-//! The lists that moderation keeps are bounded, and the entry beyond each bound is refused.
+//! Tests that the lists used for moderation are bounded, and that adding an entry to a full list is
+//! refused.
 
 use chat::limits::{BLOCKS_MAX, OPEN_REPORTS_MAX, REVOKED_INVITATIONS_MAX};
 use chat::{
@@ -32,7 +33,8 @@ fn blocks_are_bounded() {
         let block = UserCommand::ListBlock { other: user(&format!("u{number}")), entry };
         apply_user(&mut state, at, &block, false).outcome
     });
-    // The API refuses at `BLOCKS_MAX`; the list also has room for concurrent and lifted blocks.
+    // The list may accept more than `BLOCKS_MAX` entries. The API enforces that limit, while the
+    // list has extra capacity for concurrent blocks and for lifted ones.
     assert!(accepted >= BLOCKS_MAX, "{accepted}");
     assert_eq!(code, "too_many_blocks");
 }

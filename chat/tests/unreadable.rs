@@ -1,4 +1,5 @@
-//! A message that a member confirmed as unreadable counts as delivered, and never as read.
+//! Tests that a message that a member confirmed as unreadable counts as delivered, and never as
+//! read.
 
 use std::sync::Arc;
 
@@ -107,7 +108,8 @@ impl Group {
         self.confirm(by, seq, false, unreadable);
     }
 
-    /// Returns Ann's messages that all others have read, and checks that every report agrees.
+    /// Returns the seqs of Ann's messages that all other members have read. Also checks that all
+    /// the ways of querying receipts agree on them.
     fn read_by_all(&self) -> Vec<u64> {
         let state = self.state();
         let ann = user("ann");
@@ -139,7 +141,8 @@ fn unreadable_messages_are_delivered_and_not_unread_but_never_read() {
     assert_eq!(group.state().read_by(Seq(2)), [&user("cat")]);
     assert_eq!(group.state().delivered_watermark(&user("ann")), Seq(7));
     assert_eq!(group.state().unread(&user("ben"), 0), 2);
-    // Neither another device nor the end of the first one changes that.
+    // The messages stay unreadable even if Ben confirms them on another device, or the session of
+    // his first device ends.
     group.read(BEN_TABLET, 9, &[]);
     for (_, removal) in group.state().device_removals(&user("ben")) {
         group.apply(Command::Cleanup(removal));
@@ -154,7 +157,8 @@ fn messages_that_were_read_stay_read() {
     group.read(BEN, 5, &[]);
     group.read(BEN_TABLET, 9, &[(1, 7)]);
     assert_eq!(group.read_by_all(), [1, 2, 3, 4, 5, 8, 9]);
-    // The ranges of the sender, and of a member who joined later, do not change a status.
+    // Unreadable ranges do not affect a message's status if they belong to its sender, or to a
+    // member who joined after it was sent.
     group.read(ANN, 9, &[(1, 9)]);
     let members = [user("dan")].into();
     group.apply(Command::AddMembers { by: user("ann"), members, passive: false });

@@ -59,7 +59,7 @@ impl TryFrom<String> for Fingerprint {
         }
         for (index, byte) in bytes.iter_mut().enumerate() {
             let digits = &text[2 * index..2 * index + 2];
-            // `from_str_radix` would accept a sign.
+            // Check the digits first, because `from_str_radix` would also accept a leading sign.
             if !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
                 return Err(FingerprintError);
             }
@@ -87,7 +87,8 @@ pub struct JoinToken {
     /// The node that the joining one replaces, inheriting its zone, weight and shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
-    /// The operator who created it, and whose removal revokes it. `None` if a node created it.
+    /// The operator who created the token. Removing that operator revokes the token. `None` if a
+    /// node created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
 }
@@ -99,7 +100,8 @@ pub struct OperatorClaim {
     pub secret: Fingerprint,
     /// The expiry time, in Unix milliseconds.
     pub expires_at_ms: u64,
-    /// The operator who created it, and whose removal revokes it. `None` if a node created it.
+    /// The operator who created the claim. Removing that operator revokes the claim. `None` if a
+    /// node created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
 }
@@ -113,7 +115,8 @@ pub struct Operator {
     pub token: Fingerprint,
     /// The creation time, in Unix milliseconds.
     pub created_at_ms: u64,
-    /// The operator who created the claim, and who may have been removed since.
+    /// The operator who created the claim that this operator redeemed. That inviter may have been
+    /// removed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invited_by: Option<String>,
 }
@@ -125,8 +128,8 @@ pub struct CaKeyPair {
     pub certificate: String,
     /// The private key, PEM-encoded. Secret.
     pub key: String,
-    /// The certificate cross-signed by the previous CA, PEM-encoded. It lets a party that trusts
-    /// only the previous CA verify this one.
+    /// This CA's certificate, cross-signed by the previous CA and PEM-encoded. It lets a party that
+    /// trusts only the previous CA verify this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross: Option<String>,
 }
@@ -175,7 +178,8 @@ impl AdmissionState {
         self.operators.iter().find(|operator| operator.token == token)
     }
 
-    /// Refuses a credential whose creator was removed while the request was on its way.
+    /// Refuses a new credential if the operator who is creating it was removed while the request
+    /// was in flight.
     pub(crate) fn check_creator(&self, created_by: Option<&str>) -> Result<(), Refusal> {
         match created_by {
             Some(name) if self.operators.iter().all(|operator| operator.name != name) => {

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::apply::check_bound;
 use crate::{ClusterConfig, Event, Fingerprint, Refusal};
 
-/// Maximum number of API keys. Each request with a key scans them all.
+/// Maximum number of API keys. The limit is small because each request that uses a key scans all of
+/// them.
 pub const API_KEYS_MAX: usize = 64;
 /// Maximum length of an API key's name.
 const NAME_BYTES_MAX: usize = 64;
@@ -73,14 +74,15 @@ pub struct ApiKey {
     pub scopes: BTreeSet<ApiScope>,
     /// The creation time, in Unix milliseconds.
     pub created_at_ms: u64,
-    /// The operator who created it. The key belongs to the application, and outlives them.
+    /// The operator who created the key. The key belongs to the application, so it stays valid
+    /// after that operator is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
 }
 
 impl ApiKey {
-    /// Returns whether `name` has 1 to 64 letters, digits and `._-`, and starts with a letter or a
-    /// digit.
+    /// Returns whether `name` consists of 1 to 64 letters, digits or the characters `._-`, and
+    /// starts with a letter or a digit.
     pub fn is_valid_name(name: &str) -> bool {
         name.len() <= NAME_BYTES_MAX
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())

@@ -21,13 +21,15 @@ use crate::{
 
 /// Maximum length of a `host:port` address: a DNS name of 253 bytes plus a port.
 const ADDRESS_BYTES_MAX: usize = 260;
-/// Maximum length of a zone or operator name. Actor names are stored in every audit record.
+/// Maximum length of a zone or operator name. It is limited because the name of the acting operator
+/// is stored in every audit record.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Applies one command on behalf of `actor`, at the time `at_ms` that the proposer stamped on it.
+/// Applies one command on behalf of `actor`. `at_ms` is the timestamp that the proposer attached to
+/// the command.
 ///
-/// `state` is `None` until the cluster is bootstrapped. An accepted command increments the epoch
-/// and, unless it only reports sizes, yields an audit record.
+/// `state` is `None` until the cluster is bootstrapped. An accepted command increments the config
+/// epoch. It also yields an audit record, unless the command only reports shard sizes.
 pub fn apply(
     state: &mut Option<ClusterConfig>,
     at_ms: u64,
@@ -50,7 +52,8 @@ pub fn apply(
     let applied = match (result, state.as_mut()) {
         (Ok(Some(event)), Some(config)) => {
             config.epoch = epoch_before + 1;
-            // Splits and the split threshold affect the planned sizes too.
+            // Update the planned shard sizes after every accepted command, not only after a size
+            // report. Splits and changes of the split threshold affect them too.
             size::update_planned_sizes(config);
             config.assert_invariants();
             ConfigApplyResult {
@@ -141,8 +144,8 @@ pub(crate) fn bootstrap_node(spec: &crate::NodeSpec) -> Node {
     }
 }
 
-/// Chooses the voters of the metadata group, placed like the replicas of one shard. The count is
-/// odd unless there are only two nodes.
+/// Chooses the initial voters of the metadata group, in the same way as the replicas of a shard are
+/// placed. Their number is odd, unless the cluster has only two nodes.
 pub(crate) fn initial_meta_voters(nodes: &BTreeMap<NodeId, Node>) -> Vec<NodeId> {
     let count = u32::try_from(nodes.len()).expect("nodes are bounded").min(META_VOTERS_MAX);
     let count = if count > 2 && count.is_multiple_of(2) { count - 1 } else { count };
@@ -187,7 +190,8 @@ fn apply_to_config(
         }
         Command::AddTokenKey(key) => add_token_key(config, key),
         Command::RetireTokenKey { id } => retire_token_key(config, *id),
-        // The first key wins; later proposers use the existing one.
+        // The first push key that is committed stays. A later proposal changes nothing, and its
+        // proposer uses the existing key.
         Command::SetPushKey(_) if config.push_key.is_some() => Ok(None),
         Command::SetPushKey(key) => {
             check_bound(key.is_within_bounds(), "push_key")?;
@@ -284,7 +288,8 @@ fn add_token_key(config: &mut ClusterConfig, key: &TokenKey) -> Result<Option<Ev
     if let Some(existing) = config.keys.iter().find(|existing| existing.id == key.id) {
         return if existing == key { Ok(None) } else { Err(Refusal::KeyExists(key.id)) };
     }
-    // Ids must increase, so that the id of a key evicted below is never reused.
+    // Key ids must increase. The code below can evict an old key, and the id of that key must never
+    // be reused.
     check_bound(config.keys.last().is_none_or(|newest| key.id > newest.id), "token_key id")?;
     if config.keys.len() == TOKEN_KEYS_MAX {
         let oldest_retired = config.keys.iter().position(|existing| existing.retired);

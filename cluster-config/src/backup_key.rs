@@ -1,11 +1,12 @@
-//! The key that encrypts the cluster's backups. It is replicated, so one copy stored by the
-//! operator opens the backups of every node.
+//! The key that encrypts the cluster's backups. All nodes share it through replication, so the
+//! operator needs to store only one copy to decrypt the backups of every node.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// 32 secret bytes. Its `Debug` never shows them. Boxed because commands contain it.
+/// The 32 secret bytes of the backup key. Its `Debug` output never shows them. They are boxed to
+/// keep the commands that contain a key small.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupKey(pub Box<[u8; 32]>);
 

@@ -67,7 +67,7 @@ pub enum Command {
         /// Its failure domain.
         zone: String,
     },
-    /// Reports how much room a node has for replicas. Proposed by that node.
+    /// Reports how much disk space a node has for replicas. Proposed by that node.
     ReportCapacity {
         /// The reporting node.
         node: NodeId,
@@ -78,7 +78,8 @@ pub enum Command {
     SetFailedMove {
         /// The node that was to receive a replica.
         node: NodeId,
-        /// The group whose move is given up, or `None` to try the node again.
+        /// The group whose move to the node has been abandoned, or `None` to let the node receive
+        /// replicas again.
         group: Option<GroupId>,
     },
     /// Changes one replicated setting.
@@ -96,8 +97,8 @@ pub enum Command {
     SetBeforeSendHook(Option<crate::BeforeSendHook>),
     /// Adds a join token.
     AddJoinToken(JoinToken),
-    /// Admits a node under the next id, which
-    /// [`ClusterConfig::node_by_identity`](crate::ClusterConfig::node_by_identity) then returns.
+    /// Admits a node and assigns it the next free id. Afterwards,
+    /// [`ClusterConfig::node_by_identity`](crate::ClusterConfig::node_by_identity) returns that id.
     Admit {
         /// The hash of the presented join token's secret.
         secret: Fingerprint,
@@ -143,14 +144,17 @@ pub enum Command {
         /// The key's name.
         name: String,
     },
-    /// Records an act outside the cluster config in the audit log. The config and its epoch stay as
-    /// they are, so the outcome is [`Outcome::Unchanged`].
+    /// Writes an audit record for an action that does not affect the cluster config. The config and
+    /// its epoch stay as they are, so the outcome is [`Outcome::Unchanged`].
     Audit {
         /// A one-line description without secrets.
         what: String,
     },
-    /// Starts moving a group, which may be the metadata group, to other voters, or redirects a move
-    /// in progress. With the same voters in a different order, it only sets the preferred leader.
+    /// Starts moving a group to other voters, or changes the target of a move in progress. The
+    /// group may be the metadata group.
+    ///
+    /// If the voters are the same and only their order differs, the command just sets the preferred
+    /// leader.
     MoveShard {
         /// The group to move.
         group: GroupId,
@@ -196,33 +200,37 @@ pub enum Command {
         /// The new shard.
         to: GroupId,
     },
-    /// Reports the sizes of shards. Proposed by their leader. It is not audited, and the outcome is
-    /// [`Outcome::Unchanged`] unless it changes a size that the planner assumes.
+    /// Reports the sizes of shards. It is proposed by the node that leads those shards.
+    ///
+    /// The command is not audited. Its outcome is [`Outcome::Unchanged`], unless it changes a
+    /// shard's planned size, which is the size that the planner assumes.
     ReportSizes(Vec<SizeReport>),
     /// Removes a leaving or lost node that is not a voter of any group.
     RemoveNode {
         /// The node to remove.
         node: NodeId,
     },
-    /// Continues the cluster from one node's logs after a permanent loss of quorum. It is written
-    /// directly into the survivor's log, since no quorum can commit it.
+    /// Restarts the cluster from one node's logs after a permanent loss of quorum. This command is
+    /// written directly into the surviving node's log, since there is no quorum that could commit
+    /// it.
     Recover {
         /// The surviving node.
         survivor: NodeId,
     },
-    /// Removes nodes for good, and restarts the shards that have no quorum without them.
+    /// Removes nodes permanently, and restarts the shards that have no quorum without those nodes.
     StartRepair {
         /// The nodes to remove.
         lost: BTreeSet<NodeId>,
-        /// For each lost shard, its new only voter and what that node restarts it from.
+        /// For each lost shard, the node that becomes its only voter, and the source from which
+        /// that node restarts the shard.
         shards: BTreeMap<GroupId, (NodeId, crate::RepairSource)>,
         /// The config epoch that the repair was planned at. The command is refused at any other
         /// epoch.
         if_epoch: u64,
     },
-    /// Reports that all repaired shards serve, and agree with the other shards.
+    /// Reports that all repaired shards are serving, and are consistent with the other shards.
     FinishRepair {
-        /// The history epoch in which that was checked.
+        /// The history epoch in which the shards' consistency was checked.
         history_epoch: u64,
     },
     /// Reports which certificate a node presents and which CAs it trusts.
@@ -257,7 +265,7 @@ pub enum Command {
         from: FeatureLevel,
         /// The new level.
         to: FeatureLevel,
-        /// The proposer's release, which supports the new level.
+        /// The name of the release that the proposer runs. That release supports the new level.
         release: String,
         /// The highest level that each node reported supporting. The command is refused unless
         /// every node is listed with at least `to`.
@@ -288,18 +296,18 @@ pub enum Outcome {
 pub enum Event {
     /// The cluster was bootstrapped.
     Bootstrapped,
-    /// A node has more or less room for replicas.
+    /// The disk space that a node has for replicas changed.
     CapacityChanged {
         /// The affected node.
         node: NodeId,
         /// Its capacity.
         capacity: Capacity,
     },
-    /// A move to a node was given up, or the node is tried again.
+    /// A move to a node was abandoned, or the node may receive replicas again.
     FailedMoveChanged {
         /// The affected node.
         node: NodeId,
-        /// The group whose move was given up.
+        /// The group whose move was abandoned, or `None` if the node may receive replicas again.
         group: Option<GroupId>,
     },
     /// A node's lifecycle state changed.
@@ -442,7 +450,7 @@ pub enum Event {
         /// The shards that are restarted.
         shards: Vec<GroupId>,
     },
-    /// The repaired shards may get further replicas.
+    /// The repair has finished, so the repaired shards may get further replicas.
     RepairFinished,
     /// A node reported a new certificate status.
     CertificateReported {

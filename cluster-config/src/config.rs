@@ -24,8 +24,8 @@ pub const REPLICATION_MAX: u32 = 7;
 /// Maximum number of voters of the metadata group. Five tolerate two failures, and more would only
 /// slow commits.
 pub const META_VOTERS_MAX: u32 = 5;
-/// Maximum number of token signing keys. The newest signs; older ones verify tokens until those
-/// have expired.
+/// Maximum number of token signing keys. The newest key signs new tokens. Older keys are kept to
+/// verify the tokens that they signed, until those tokens have expired.
 pub const TOKEN_KEYS_MAX: usize = 8;
 
 const _: () = assert!(SHARDS_MAX <= SLOTS as u32, "every shard owns at least one slot");
@@ -62,13 +62,14 @@ pub struct Shard {
     /// The shard that this one was split from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<GroupId>,
-    /// The size that its leader last reported.
+    /// The size that the shard's leader last reported.
     #[serde(default, skip_serializing_if = "ShardSize::is_unmeasured")]
     pub size: ShardSize,
-    /// Set while its leader reports that it is busy.
+    /// The shard's load. It is only set while the shard's leader reports that the shard is busy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<ShardLoad>,
-    /// The size that the planner assumes, which follows the reported one in steps.
+    /// The size that the planner assumes. It follows the reported size in coarse steps, not with
+    /// every report.
     #[serde(default, skip_serializing_if = "is_none")]
     pub planned_bytes: u64,
 }
@@ -137,8 +138,10 @@ pub struct ClusterConfig {
     /// Incremented by each accepted command. Two nodes with the same epoch have the same config,
     /// apart from [`Shard::size`] and [`Shard::load`].
     pub epoch: u64,
-    /// How often the cluster was restored from a backup, recovered or repaired. Each can
-    /// lose recent messages, so clients must not trust positions from an earlier history epoch.
+    /// The number of times that the cluster was restored from a backup, recovered or repaired.
+    ///
+    /// Each of these can lose recent messages, so clients must not trust positions from an earlier
+    /// history epoch.
     #[serde(default, skip_serializing_if = "is_none")]
     pub history_epoch: u64,
     /// The feature level, if it was raised beyond the first; see [`level`](Self::level).
@@ -157,16 +160,19 @@ pub struct ClusterConfig {
     /// The desired number of voters per shard, given enough nodes.
     #[serde(default = "three", skip_serializing_if = "is_three")]
     pub replication: u32,
-    /// The number of nodes for which the shards were chosen at bootstrap; at least three. Shards are
-    /// split for the nodes only once there are more.
+    /// The cluster size, in nodes, for which the initial number of shards was chosen at bootstrap.
+    /// It is at least three.
+    ///
+    /// Shards are split in order to spread them over more nodes only once the cluster has grown
+    /// beyond this size.
     #[serde(default = "three", skip_serializing_if = "is_three")]
     pub bootstrap_nodes: u32,
-    /// The highest id of any admitted or removed node, so that ids are never reused.
+    /// The highest id of any admitted or removed node. It is recorded so that ids are never reused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_node: NodeId,
     /// Replicated settings.
     pub settings: Settings,
-    /// Token-signing keys, oldest first; the last one that is not retired signs.
+    /// The token signing keys, oldest first. The last key that is not retired signs new tokens.
     pub keys: Vec<TokenKey>,
     /// The VAPID key for Web Push; `None` until a node has generated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -222,9 +228,11 @@ impl ClusterConfig {
         NodeId(self.last_node.max(highest).0 + 1)
     }
 
-    /// Returns whether `node` was removed from the cluster. Ids increase and are never reused, so
-    /// an assigned id that is missing was removed. A higher id belongs to a joining node that this
-    /// config does not include yet.
+    /// Returns whether `node` was removed from the cluster.
+    ///
+    /// Ids increase and are never reused, so a node was removed if its id has been assigned but is
+    /// not in the config. An id above all assigned ones belongs to a joining node that this version
+    /// of the config does not include yet.
     #[must_use]
     pub fn is_removed(&self, node: NodeId) -> bool {
         !self.nodes.contains_key(&node) && node < self.next_node_id()
@@ -274,10 +282,12 @@ impl ClusterConfig {
         self.shards.keys().copied().chain(splits)
     }
 
-    /// Returns the nodes that answer reads of a shard, the preferred leader first: its voters.
-    /// Those that a move is about to remove come last, and are left out if the others are a
-    /// majority, so every quorum includes a node that answers. A group whose split is unfinished
-    /// has those of its parent.
+    /// Returns the voters that answer reads of a shard, with the preferred leader first.
+    ///
+    /// Voters that a move is about to remove come last. If the voters that stay are a majority, the
+    /// departing ones are left out entirely, because every quorum then still includes a node that
+    /// answers reads. For a group that an unfinished split is creating, this returns the nodes of
+    /// the parent shard.
     pub fn serving_replicas(&self, group: GroupId) -> Vec<NodeId> {
         let group = self.pending_split_into(group).map_or(group, |(parent, _)| parent);
         let voters = self.replicas(group);
@@ -290,11 +300,12 @@ impl ClusterConfig {
         serving
     }
 
-    /// Returns the slots that a group owned at the start of its log: its current slots plus those
-    /// of all its descendants.
+    /// Returns the slots that a group owned at the start of its log. These are its current slots,
+    /// plus those of all shards that were split off it, directly or indirectly.
     pub fn initial_slots(&self, group: GroupId) -> Option<Range<u16>> {
         let mut slots = self.shards.get(&group)?.slots.clone();
-        // A descendant has a higher id than its ancestors, so one ascending pass finds all.
+        // A descendant has a higher id than its ancestors, so one pass in ascending order finds all
+        // descendants.
         let mut lineage = BTreeSet::from([group]);
         for (id, shard) in &self.shards {
             if shard.parent.is_some_and(|parent| lineage.contains(&parent)) {
@@ -305,8 +316,8 @@ impl ClusterConfig {
         Some(slots)
     }
 
-    /// Returns the parent and the details of the split in progress that will create `group`, if
-    /// any.
+    /// If a split in progress will create `group`, returns the parent shard and the details of that
+    /// split.
     pub fn pending_split_into(&self, group: GroupId) -> Option<(GroupId, &Split)> {
         let pending = |(id, shard)| {
             let id: &GroupId = id;

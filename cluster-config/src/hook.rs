@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::apply::check_bound;
 use crate::{ClusterConfig, Event, Refusal};
 
-/// Where and how nodes call the hook. Its `Debug` output omits the secret and the URL, which may
-/// contain one.
+/// Where and how nodes call the hook. Its `Debug` output omits the secret, and also the URL,
+/// because a URL may contain a secret too.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeforeSendHook {
     /// The endpoint, at most [`Self::URL_BYTES_MAX`] bytes.
@@ -25,7 +25,8 @@ pub struct BeforeSendHook {
 impl BeforeSendHook {
     /// Maximum length of the URL.
     pub const URL_BYTES_MAX: usize = 1024;
-    /// The allowed timeouts. The longest leaves time to commit before a client gives up.
+    /// The allowed timeouts. Even after the longest one, there is time to commit the message before
+    /// the client gives up on its request.
     pub const TIMEOUTS_MS: RangeInclusive<u64> = 1..=5000;
 }
 
@@ -39,7 +40,7 @@ impl fmt::Debug for BeforeSendHook {
 }
 
 /// Sets or removes the hook. An existing hook keeps its secret, so that a repeated request does not
-/// invalidate the one that the application has.
+/// invalidate the secret that the application already has.
 pub(crate) fn set(
     config: &mut ClusterConfig,
     hook: Option<&BeforeSendHook>,

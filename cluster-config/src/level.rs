@@ -5,8 +5,9 @@
 //! written to a log, row, snapshot or peer RPC until the cluster is at that level, which requires
 //! every node to have reported support for it. The level never decreases.
 //!
-//! The formats of 0.1 are level 1. To add a format, raise [`FeatureLevel::MAX`] and make its
-//! proposer check [`ClusterConfig::level`] (decision 0018).
+//! The formats of version 0.1 are level 1. To add a format, raise [`FeatureLevel::MAX`], and make
+//! the code that proposes data in the new format check [`ClusterConfig::level`] first (decision
+//! 0018).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,8 +30,9 @@ impl FeatureLevel {
     /// Adds claims on push addresses, the origin of a group, the deletion of a direct conversation,
     /// and the peer request that discards uploads.
     pub const SECOND: FeatureLevel = FeatureLevel(2);
-    /// Adds partial snapshots, which have only the key ranges that a replica lacks, the directory of
-    /// connections, the level in each log entry, and the waking of list entries.
+    /// Adds partial snapshots (which contain only the key ranges that a replica lacks), the
+    /// directory of connections, the feature level in each log entry, and the waking of list
+    /// entries.
     pub const THIRD: FeatureLevel = FeatureLevel(3);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);

@@ -1,6 +1,8 @@
 //! The cluster config and its state machine: nodes, the assignment of slots to shards and of shards
-//! to nodes, replicated settings, token keys and API keys. Each change yields a record for the
-//! audit log.
+//! to nodes, replicated settings, token keys and API keys.
+//!
+//! A *slot* is a hash bucket of the data, and a *shard* is a range of slots that one Raft group
+//! replicates. Each change to the config yields a record for the audit log.
 //!
 //! The metadata group (Raft group 0) runs this state machine, so the cluster needs no external
 //! coordination service. The crate is pure: it does no IO and uses no clock or randomness. The
@@ -9,9 +11,9 @@
 //! # One change
 //!
 //! The config is the *desired* state. It says which nodes should vote in each Raft group, and the
-//! `control` crate makes it so. When a node joins:
+//! `control` crate changes the groups' actual membership to match. When a node joins:
 //!
-//! 1. A member proposes `Command::Admit` (`command.rs`).
+//! 1. A node that is already in the cluster proposes `Command::Admit` (`command.rs`).
 //! 2. Every replica applies it (`apply.rs`), with the same result: a new config, or a refusal.
 //! 3. The metadata group's leader asks the planner (`plan.rs`) what should move. Rebalancing also
 //!    works through commands: each step of a plan is one small change to the config.

@@ -1,5 +1,5 @@
-//! The replicated record of a node. Liveness is not part of it, because it is measured rather than
-//! agreed on.
+//! The replicated record of a node. The record does not say whether the node is alive, because
+//! liveness is measured rather than agreed on through Raft.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,35 +30,39 @@ pub struct Node {
     /// The hash of the node's public key; `None` until a bootstrap node has registered it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Fingerprint>,
-    /// How much room the node last reported on its disk.
+    /// The disk space for replicas that the node last reported.
     #[serde(default, skip_serializing_if = "Capacity::is_available")]
     pub capacity: Capacity,
-    /// A group whose move to this node was recently given up. While it is set, the planner gives
-    /// the node no replicas.
+    /// A group whose move to this node was recently abandoned. While this is set, the planner
+    /// assigns no new replicas to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_move: Option<GroupId>,
 }
 
 impl Node {
-    /// Returns whether a replica that is sent to this node would probably not arrive.
+    /// Returns whether moving a replica to this node would probably fail, because its disk is full
+    /// or a recent move to it was abandoned.
     pub(crate) fn cannot_receive(&self) -> bool {
         self.capacity == Capacity::Full || self.failed_move.is_some()
     }
 }
 
-/// How much room a node has for replicas, from most to least.
+/// How much disk space a node has for replicas. The variants are ordered from most to least.
 ///
-/// A full node gives replicas only to available ones, and an available one is not full after it
-/// has received them. So no replica moves back and forth.
+/// A `Full` node hands its replicas only to `Available` nodes, and an `Available` node has enough
+/// space that receiving a replica does not make it `Full`. This keeps replicas from moving back and
+/// forth between nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Capacity {
-    /// It has room for any shard.
+    /// The node has enough space for any shard.
     #[default]
     Available,
-    /// It gets a replica only if a shard lacks a voter and no available node can be that voter.
+    /// The node is low on space. It gets a new replica only if a shard lacks a voter and no
+    /// `Available` node can be that voter.
     Limited,
-    /// Less than its disk reserve is free. It gets no replicas, and gives up those that it has.
+    /// The node's free space is below its disk reserve. It gets no new replicas, and hands off
+    /// those that it has.
     Full,
 }
 

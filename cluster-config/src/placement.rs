@@ -56,7 +56,8 @@ fn slot_range(index: u32, shards: u32) -> std::ops::Range<u16> {
     boundary(index)..boundary(index + 1)
 }
 
-/// Keeps the leader first and rotates the followers, so that the second preference is balanced too.
+/// Keeps the leader first and rotates the followers. This also balances over the nodes the second
+/// place in the list, which is the next preference for leader.
 fn rotate_followers(mut replicas: Vec<NodeId>, by: u32) -> Vec<NodeId> {
     if replicas.len() > 2 {
         let shift = by as usize / replicas.len() % (replicas.len() - 1);
@@ -77,7 +78,7 @@ fn choose_replicas(
     while chosen.len() < count {
         let free = nodes.iter().filter(|(id, _)| !chosen.contains(*id));
         let best = free.min_by_key(|(id, node)| {
-            // A node without a zone is its own failure domain.
+            // A node without a zone counts as a failure domain of its own.
             let neighbours =
                 node.zone.as_deref().map_or(0, |zone| *in_zone.get(zone).unwrap_or(&0));
             (neighbours, load_with_one_more(replica_counts[*id], node), **id)
@@ -91,7 +92,8 @@ fn choose_replicas(
     chosen
 }
 
-/// Returns the node's load after adding one more to `count`, divided by its weight, in millionths.
+/// Returns the load that a node would have with `count + 1` replicas or leaderships, divided by the
+/// node's weight. The result is in millionths.
 fn load_with_one_more(count: u32, node: &Node) -> u64 {
     (u64::from(count) + 1) * 1_000_000 / u64::from(node.weight.max(1))
 }
@@ -101,9 +103,11 @@ fn choose_leaders(nodes: &BTreeMap<NodeId, &Node>, replicas: &[BTreeSet<NodeId>]
     balance_leaders(nodes, replicas, &vec![None; replicas.len()])
 }
 
-/// Balances leaderships by weight. A replica set keeps its `current` leader, or starts with its
-/// least loaded replica. Leaderships are then shifted along chains of shards until no chain
-/// improves the balance.
+/// Chooses a leader for each replica set, so that the nodes' leader counts are balanced by weight.
+///
+/// Each set starts with its `current` leader or, if it has none, with its least loaded replica.
+/// Leaderships are then passed along chains of shards (A passes one to B, B passes another to C)
+/// until no such chain improves the balance.
 pub(crate) fn balance_leaders(
     nodes: &BTreeMap<NodeId, &Node>,
     replicas: &[BTreeSet<NodeId>],
@@ -147,8 +151,8 @@ fn shift_leadership(
         (std::cmp::Reverse(load_with_one_more(leader_counts[id] - 1, nodes[id])), *id)
     });
     for from in by_load {
-        // Breadth-first search. Maps each node to the shard it was reached by and that shard's
-        // current leader.
+        // Breadth-first search over the nodes. `reached` maps each node to the shard whose
+        // leadership it would take over, and to that shard's current leader.
         let mut reached: BTreeMap<NodeId, Option<(usize, NodeId)>> = BTreeMap::from([(from, None)]);
         let mut queue = VecDeque::from([from]);
         while let Some(at) = queue.pop_front() {

@@ -8,14 +8,17 @@
 //! In the desired state:
 //!
 //! - Each group has an odd number of voters, as many as the replication factor and the nodes allow.
-//! - It has fewer, but at least three, if that is the only way that no zone holds a majority of them.
+//! - A group has fewer voters than that, but at least three, if this is the only way to keep any
+//!   one zone from holding a majority of them.
 //! - No two voters share a zone while another zone is available.
 //! - No leaving or lost node is a voter if another node can replace it. A lost voter is replaced
 //!   rather than just dropped, because fewer voters tolerate fewer failures.
-//! - No node with a full disk is a shard's voter if a node with room can replace it, and no move
-//!   waits for a node that cannot receive it.
-//! - Voters are balanced by the shards' sizes and leaderships by their slots, both in proportion to
-//!   the nodes' weights. Only voters in the leader zone lead, if the group has a ready one there.
+//! - No node with a full disk is a shard's voter if a node with enough free space can replace it.
+//!   No move in progress waits for a node that cannot receive the replica.
+//! - Voters are balanced by the shards' sizes, and leaderships by the shards' numbers of slots.
+//!   Each node's share of both is proportional to its weight.
+//! - If a group has a ready voter in the configured leader zone, only a voter in that zone leads
+//!   the group.
 
 mod balance;
 mod leaders;
@@ -34,8 +37,10 @@ use voters::{NodeLoads, SMALL_SHARD_LOAD};
 
 /// Maximum number of commands per plan. The config is read again after they are proposed.
 const COMMANDS_MAX: usize = 32;
-/// A shard's width is rounded to one part in this many of the average width. Shards that differ by
-/// one slot then count as equal, and nothing moves to gain a slot.
+/// The precision with which the planner compares the widths of shards (their numbers of slots).
+///
+/// A width is rounded to a multiple of the average width divided by this number. Shards that differ
+/// by one slot then count as equal, so no replica moves just to even out a single slot.
 const WIDTH_STEPS: u128 = 32;
 
 /// Concurrency limits for the planner.
@@ -47,16 +52,17 @@ pub struct PlanLimits {
 
 impl Default for PlanLimits {
     fn default() -> PlanLimits {
-        // One move runs while the next is being committed. More would only compete for the node's
-        // disk.
+        // With two moves per node, one can transfer data while the next is being committed. More
+        // moves would only compete for the node's disk.
         PlanLimits { moves_per_node: 2 }
     }
 }
 
-/// Returns the next commands towards the desired state, or none if it is reached.
+/// Returns the next commands towards the desired state, or none if that state is reached.
 ///
-/// Propose them in order and stop at the first that is not accepted: each move expects the epoch
-/// that the previous command produces.
+/// Propose the commands in order, and stop at the first that is not accepted. The later ones would
+/// be refused anyway, because each move expects the config epoch that the previous command
+/// produces.
 pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
     let desired = desired_voters(config);
     let mut budget = MoveBudget::new(config, limits);
@@ -72,7 +78,8 @@ pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
         }
         let from = to_set(config.replicas(group));
         let allowed = match config.move_target(group) {
-            // A move in progress is redirected only if its target is no longer the desired one.
+            // Change the target of a move in progress only if that target is no longer the desired
+            // set of voters.
             Some(moving) => to_set(moving) != to_set(to),
             None => from == to_set(to) || budget.try_reserve(&from, &to_set(to)),
         };
@@ -92,8 +99,10 @@ pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
     commands
 }
 
-/// Like [`plan`], but treats shards without a reachable quorum as frozen. Their moves cannot finish,
-/// and would use up the budget that the repair of other shards needs.
+/// Like [`plan`], but treats shards without a reachable quorum as frozen.
+///
+/// Moves of such shards cannot finish. They would count against the limit on concurrent moves, and
+/// so block the moves that repair other shards.
 pub fn plan_reachable(
     config: &ClusterConfig,
     limits: PlanLimits,
@@ -138,13 +147,17 @@ fn desired_voters(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
     balance::assign_leaders(config, &desired)
 }
 
-/// Returns whether the planner takes the shards' widths into account. Version 0.2 only counts
-/// shards, so during an upgrade each new leader of the metadata group would undo the last one's moves.
+/// Returns whether the planner takes the shards' widths (their numbers of slots) into account.
+///
+/// Version 0.2 only counts shards. If newer nodes used widths during a rolling upgrade, old and new
+/// nodes would disagree on the desired state, and each new leader of the metadata group would undo
+/// the moves of the previous one.
 fn balances_slots(config: &ClusterConfig) -> bool {
     config.level() >= FeatureLevel::THIRD
 }
 
-/// Returns the load that a shard has because of its slots: [`SMALL_SHARD_LOAD`] at the average width.
+/// Returns the part of a shard's load that is due to its width, which is its number of slots. For a
+/// shard of average width, this is [`SMALL_SHARD_LOAD`].
 fn width_load(config: &ClusterConfig, shard: &Shard) -> u128 {
     if !balances_slots(config) {
         return SMALL_SHARD_LOAD;
@@ -184,7 +197,8 @@ impl MoveBudget {
         budget
     }
 
-    /// Reserves capacity for a move if every node that it adds or removes has some left.
+    /// Counts a move against the budget, if every node that the move adds or removes is below its
+    /// limit of concurrent moves. Returns whether the move was counted.
     fn try_reserve(&mut self, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>) -> bool {
         let in_flight = |id: &NodeId| self.in_flight.get(id).copied().unwrap_or(0);
         let free = from.symmetric_difference(to).all(|id| in_flight(id) < self.per_node_max);
@@ -201,13 +215,15 @@ impl MoveBudget {
     }
 }
 
-/// Maximum number of planning rounds in a preview: more than the largest cluster needs at two moves
-/// per node.
+/// Maximum number of planning rounds in a preview. It is more than even the largest cluster needs
+/// with two concurrent moves per node.
 const ROUNDS_MAX: usize = 4_096;
 
-/// Simulates the planner to completion, assuming that every split and move finishes and nothing else
-/// changes. Returns the commands of all rounds of [`plan_split`] and [`plan`] and the resulting
-/// config, for showing to an operator before a change.
+/// Simulates the planner to completion, so that an operator can see the effect of a change before
+/// making it.
+///
+/// The simulation assumes that every split and move finishes and that nothing else changes. Returns
+/// the commands of all rounds of [`plan_split`] and [`plan`], and the resulting config.
 pub fn preview_plan(config: &ClusterConfig) -> (Vec<Command>, ClusterConfig) {
     let mut state = Some(config.clone());
     let mut commands = Vec::new();

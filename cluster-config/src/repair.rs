@@ -1,8 +1,9 @@
-//! The repair of shards that have lost their quorum for good, while the metadata group still works.
+//! Repairs shards that have permanently lost their quorum, while the metadata group still works.
 //!
-//! One command removes the lost nodes and makes one node the only voter of each lost shard. The shard
-//! stays pinned there until that node has restarted it and the references between shards are
-//! mended. See `docs/decisions/0081-repair-in-place.md`.
+//! One command removes the lost nodes and makes one node the only voter of each lost shard. The
+//! planner does not change that shard's voters (the shard is pinned) until the node has restarted
+//! the shard and the references between shards have been repaired. See
+//! `docs/decisions/0081-repair-in-place.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,11 +27,11 @@ pub enum RepairSource {
 /// A repair in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repair {
-    /// The history epoch that it started.
+    /// The history epoch that began with this repair.
     pub history_epoch: u64,
     /// When it started, in Unix milliseconds.
     pub started_at_ms: u64,
-    /// What the shard's only voter restarts it from.
+    /// The source from which the shard's only voter restarts the shard.
     pub source: RepairSource,
 }
 
@@ -54,8 +55,9 @@ pub(crate) fn start(
         shard.moving = None;
         shard.moves += 1;
     }
-    // The proposer has checked that the other groups can still commit. Their moves are cancelled, and
-    // their leaders drop the removed voters.
+    // Take the removed nodes out of the groups that are not being repaired, and cancel the moves of
+    // those groups. The proposer has checked that these groups can still commit, so their leaders
+    // can drop the removed voters with an ordinary membership change.
     for group in
         removed.iter().flat_map(|node| config.voting_groups(*node)).collect::<BTreeSet<_>>()
     {
@@ -96,8 +98,11 @@ fn check(
     Ok(())
 }
 
-/// Unpins the repaired shards, unless another repair has started since `history_epoch`. The end
-/// of that one unpins these shards too.
+/// Finishes the repair that began in `history_epoch`, so that the planner may change the repaired
+/// shards' voters again.
+///
+/// If another repair has started since then, this does nothing. The shards are then released when
+/// that later repair finishes.
 pub(crate) fn finish(config: &mut ClusterConfig, history_epoch: u64) -> Option<Event> {
     if config.history_epoch != history_epoch || !config.is_repairing() {
         return None;

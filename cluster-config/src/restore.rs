@@ -1,8 +1,8 @@
 //! Derives the config of a new cluster that is bootstrapped from a backup of another.
 //!
-//! What users and operators rely on is preserved: settings, token keys, API keys and
-//! operators. What identifies the deployment is replaced: the cluster name, nodes, voters, CA and join
-//! tokens. The result is deterministic, so each bootstrap node can compute it independently.
+//! The new config keeps what users and operators rely on: the settings, token keys, API keys and
+//! operators. It replaces what identifies the deployment: the cluster name, nodes, voters, CA and
+//! join tokens. The result is deterministic, so each bootstrap node can compute it independently.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use crate::{
 /// The parameters of a cluster that is bootstrapped from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreSpec {
-    /// The new cluster's name. It must differ from the old one, so that old nodes cannot take part.
+    /// The new cluster's name. It must differ from the old cluster's name, so that nodes of the old
+    /// cluster cannot take part in the new one.
     pub cluster: ClusterId,
     /// The initial nodes.
     pub nodes: BTreeMap<NodeId, NodeSpec>,
@@ -56,7 +57,8 @@ impl ClusterConfig {
         let count = u32::try_from(self.shards.len()).expect("shards are bounded");
         let placed = place_shards(&nodes, count, spec.replication).into_values();
         let shards = self.shards.iter().zip(placed).map(|((group, shard), placed)| {
-            // The restored rows may be from another time, so the shard must be scanned again.
+            // Discard the result of the last size scan. The restored rows may be from a different
+            // point in time than that scan, so the shard must be scanned again.
             let size = ShardSize { halves: None, ..shard.size };
             let restored = Shard::new(shard.slots.clone(), placed.replicas);
             (*group, Shard { size, planned_bytes: shard.planned_bytes, ..restored })

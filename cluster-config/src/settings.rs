@@ -14,17 +14,20 @@ pub const SHARD_SPLIT_BYTES_MIN: u64 = 64 << 10;
 /// The longest cluster-wide retention period in seconds: ten years.
 const RETENTION_SECONDS_MAX: u64 = 3660 * 86_400;
 
-/// Who may do something. The application's backend, acting as a user, may unless nobody may.
+/// Who may perform an action. The application's backend, acting as a user, is allowed under every
+/// policy except `Nobody`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Policy {
     /// Every user.
     Anyone,
-    /// A user who shares a group with the other one. Only for starting a direct conversation.
+    /// Only a user who shares a group with the other user. This policy applies only to starting a
+    /// direct conversation.
     Contacts,
     /// Only the backend.
     Backend,
-    /// Nobody. Only for turning encryption on, which the backend cannot do.
+    /// Nobody, not even the backend. This policy applies only to turning encryption on, which the
+    /// backend cannot do anyway.
     Nobody,
 }
 
@@ -34,7 +37,8 @@ pub enum Policy {
 pub struct Settings {
     /// The lifetime of an access token, which also bounds how long a stolen one can be used.
     pub access_token_ttl: Duration,
-    /// How long after its last access token expired a device can still use its refresh token.
+    /// For how long a device can still use its refresh token after its last access token has
+    /// expired.
     pub refresh_token_ttl: Duration,
     /// How long a node must be unreachable before its replicas are replaced on other nodes.
     pub repair_after: Duration,
@@ -290,8 +294,10 @@ impl fmt::Display for Setting {
 }
 
 impl Settings {
-    /// Returns how long a device may be inactive before its session expires. It has no reason to
-    /// refresh while its access token is valid, so both lifetimes count.
+    /// Returns how long a device may be inactive before its session expires.
+    ///
+    /// This is the sum of the lifetimes of the access token and the refresh token, because a device
+    /// has no reason to refresh while its access token is valid.
     pub fn session_idle_timeout(&self) -> Duration {
         self.access_token_ttl + self.refresh_token_ttl
     }

@@ -1,7 +1,9 @@
-//! Shard sizes: what the shards' leaders report, and the coarser sizes that the planner balances.
+//! Shard sizes: the sizes that the shards' leaders report, and the coarser *planned sizes* that the
+//! planner balances.
 //!
-//! A report is not audited, and increments the epoch only if it changes a planned size. So a plan
-//! stays valid until the epoch changes. See `docs/decisions/0072-shard-sizes.md`.
+//! A size report is not audited, and it increments the config epoch only if it changes a planned
+//! size. The planner's inputs thus change only together with the epoch, so a plan stays valid until
+//! the epoch changes. See `docs/decisions/0072-shard-sizes.md`.
 
 use std::ops::Range;
 
@@ -9,18 +11,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterConfig, Event, GroupId, Settings};
 
-/// A planned size is updated once the reported size differs from it by more than one part in this
-/// many. The planner tolerates the same relative imbalance, so this rounding cannot reverse a move.
+/// A planned size is updated once the reported size differs from it by more than the fraction
+/// `1 / TOLERANCE_DIVISOR`.
+///
+/// The planner tolerates an imbalance of the same fraction between nodes. So the difference between
+/// planned and reported sizes cannot make it move a replica back.
 pub(crate) const TOLERANCE_DIVISOR: u64 = 10;
-/// A shard is small up to `shard_split_bytes`, or its default if that is lower, divided by this.
+/// A shard counts as small up to a size of `shard_split_bytes` divided by this number. If
+/// `shard_split_bytes` is set higher than its default, the default is used in this calculation.
 const SMALL_SHARD_DIVISOR: u64 = 64;
 
 /// The size of the keys and values in a shard's slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardSize {
-    /// The result of the last scan, adjusted by the messages stored and erased since.
+    /// The size that the last scan of the shard measured, adjusted by the messages stored and
+    /// erased since.
     pub bytes: u64,
-    /// The result of the last scan; `None` if there was none since the shard got its slots.
+    /// The most even division of the shard that the last scan found. `None` if there has been no
+    /// scan since the shard got its current slots.
     pub halves: Option<Halves>,
 }
 
@@ -35,12 +43,14 @@ pub struct Halves {
     pub upper_bytes: u64,
 }
 
-/// Says that a shard has been busy for a while, on both sides of a slot boundary.
+/// A report that a shard has been busy for a while, with load on both sides of a slot boundary at
+/// which it could be split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLoad {
     /// The first slot of the upper half.
     pub boundary: u16,
-    /// The number of Raft threads of the shard's leader. The other voters are assumed to be alike.
+    /// The number of Raft threads on the node that leads the shard. The other voters are assumed to
+    /// have the same number.
     pub threads: u32,
 }
 
@@ -49,7 +59,7 @@ pub struct ShardLoad {
 pub struct SizeReport {
     /// The shard.
     pub group: GroupId,
-    /// The slots that were measured. The report is ignored if the shard has others by now.
+    /// The slots that were measured. The report is ignored if the shard's slots have changed since.
     pub slots: Range<u16>,
     /// Their size.
     pub size: ShardSize,
@@ -59,8 +69,10 @@ pub struct SizeReport {
 }
 
 impl Halves {
-    /// Divides consecutive slots, starting at `first_slot`, that have the given sizes. The lower
-    /// half is empty if no boundary has bytes on both sides.
+    /// Splits a range of slots into two halves by size. `slot_bytes` has the sizes of consecutive
+    /// slots, starting at `first_slot`.
+    ///
+    /// The lower half is empty if no boundary has bytes on both sides.
     pub fn from_slot_bytes(first_slot: u16, slot_bytes: &[u64]) -> Halves {
         let mut best =
             Halves { boundary: first_slot, lower_bytes: 0, upper_bytes: slot_bytes.iter().sum() };
@@ -91,8 +103,10 @@ impl ShardSize {
         *self == ShardSize::default()
     }
 
-    /// Estimates the size of `part`, a prefix or suffix of the measured slots `whole`: from the
-    /// halves if it is one of them, and otherwise from its share of the slots.
+    /// Estimates the size of `part`, which is a prefix or suffix of the measured slots `whole`.
+    ///
+    /// If `part` is one of the measured halves, this uses that half's size. Otherwise it scales the
+    /// size by `part`'s share of the slots.
     pub(crate) fn of_part(&self, whole: &Range<u16>, part: &Range<u16>) -> ShardSize {
         let (share, total) = match self.halves.filter(|halves| halves.total_bytes() > 0) {
             Some(halves) if *part == (whole.start..halves.boundary) => {
@@ -108,7 +122,8 @@ impl ShardSize {
     }
 }
 
-/// Returns the size up to which the planner treats all shards as equal.
+/// Returns the size up to which a shard counts as small. The planner ignores differences in size
+/// between small shards.
 pub(crate) fn small_shard_bytes(settings: &Settings) -> u64 {
     let default = Settings::default().shard_split_bytes;
     let threshold = match settings.shard_split_bytes {

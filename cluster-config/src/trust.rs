@@ -1,9 +1,10 @@
 //! The state of the cluster's internal PKI: each node's certificate status, and CA rotation.
 //!
-//! A rotation has two phases, and each ends when every node has reported that it is ready. First,
-//! all nodes trust both CAs. Then the new CA issues a certificate to every node, after which the
-//! old CA is dropped. No node ever presents a certificate that another does not trust. CAs are
-//! numbered by generation, starting at 0.
+//! A rotation has two phases, and each ends when every node has reported that it is ready. In the
+//! first phase, all nodes start to trust the new CA as well as the old one. In the second, the new
+//! CA issues a certificate to every node, after which the old CA is dropped. This order ensures
+//! that no node ever presents a certificate that another does not trust. CAs are numbered by
+//! generation, starting at 0.
 
 use std::collections::BTreeMap;
 

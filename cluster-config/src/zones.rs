@@ -1,4 +1,4 @@
-//! Which zones the cluster cannot lose.
+//! Finds the zones whose failure would cost some Raft group its quorum.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::{ClusterConfig, GroupId, Node, NodeState};
 pub struct ZoneMajority {
     /// In ascending order.
     pub groups: Vec<GroupId>,
-    /// Whether the ready nodes would allow one of them voters without such a majority.
+    /// Whether at least one of these groups could be placed on the ready nodes so that no zone has
+    /// a majority of its voters.
     pub is_avoidable: bool,
 }
 
@@ -41,7 +42,8 @@ pub(crate) fn can_avoid_zone_majority<'a>(
     without_zone + zones.values().map(|size| (count / 2).min(*size)).sum::<usize>() >= count
 }
 
-/// Counts the nodes in each zone, and those in none, each of which is its own failure domain.
+/// Counts the nodes in each zone, and separately the nodes without a zone. Each node without a zone
+/// is its own failure domain.
 fn count_by_zone<'a>(nodes: impl Iterator<Item = &'a Node>) -> (BTreeMap<&'a str, usize>, usize) {
     let (mut zones, mut without_zone) = (BTreeMap::new(), 0);
     for node in nodes {

@@ -1,6 +1,6 @@
 //! Tests that the slots are spread evenly at every cluster size, with few shards and few moves.
 //!
-//! Run them with `--nocapture` to see the figures for each size.
+//! Run them with `--nocapture` to see the measurements for each size.
 
 use cluster_config::{
     ClusterConfig, Command, FeatureLevel, GroupId, NodeId, NodeState, RaisedLevel, SLOTS, Setting,
@@ -12,7 +12,8 @@ use crate::planner::{any_nodes, bootstrap, check_converged, node, uniform_nodes}
 use crate::sizes::run;
 
 const NODES_MAX: usize = 30;
-/// The most that a node may lead and hold, as multiples of its share.
+/// The most slots that a node may lead, and the most that it may hold replicas of, as multiples of
+/// its fair share.
 const LED_MAX: f64 = 1.25;
 const HELD_MAX: f64 = 1.35;
 
@@ -21,7 +22,8 @@ fn upgrade(mut config: ClusterConfig) -> ClusterConfig {
     config
 }
 
-/// Makes all splits and moves, and checks that they end.
+/// Carries out all splits and moves that the planner proposes, and checks that it eventually
+/// proposes no more.
 fn settle(config: &ClusterConfig) -> ClusterConfig {
     let (commands, settled) = preview_plan(config);
     assert!(commands.len() <= 20 * settled.shards.len(), "{} commands", commands.len());
@@ -29,7 +31,8 @@ fn settle(config: &ClusterConfig) -> ClusterConfig {
     settled
 }
 
-/// Returns the zone of a node if the nodes are dealt out to `zones` zones, and `None` for 0 zones.
+/// Returns the zone of a node when the nodes are assigned to `zones` zones in turn. Returns `None`
+/// if `zones` is 0.
 fn zone(id: NodeId, zones: u64) -> Option<String> {
     id.0.checked_rem(zones).map(|zone| format!("z{zone}"))
 }
@@ -64,7 +67,7 @@ fn fraction(config: &ClusterConfig, has: impl Fn(&Shard) -> bool) -> f64 {
     slots as f64 / f64::from(SLOTS)
 }
 
-/// Returns the most that a node leads, as a multiple of its share.
+/// Returns the most slots that any node leads, as a multiple of that node's fair share.
 fn most_led(config: &ClusterConfig) -> f64 {
     let total_weight: u32 = config.nodes.values().map(|node| node.weight).sum();
     let led = config.nodes.iter().map(|(id, node)| {
@@ -74,8 +77,10 @@ fn most_led(config: &ClusterConfig) -> f64 {
     led.fold(0.0, f64::max)
 }
 
-/// Returns the most that a node holds, as a multiple of its share. With three zones, each zone holds
-/// every slot once, so the nodes of a smaller zone have a larger share.
+/// Returns the most slots that any node holds replicas of, as a multiple of that node's fair share.
+///
+/// With three zones, each zone holds every slot once, so the nodes of a smaller zone have a larger
+/// share.
 fn most_held(config: &ClusterConfig, zones: u64) -> f64 {
     let held = config.nodes.iter().map(|(id, node)| {
         let in_zone = config.nodes.values().filter(|other| other.zone == node.zone).count();
@@ -163,7 +168,8 @@ fn formed_cluster_is_left_alone_and_stays_balanced_while_it_shrinks() {
 
 #[test]
 fn replacing_a_node_causes_no_split() {
-    // One of the three nodes leads two of the four shards, as the operator has chosen.
+    // With four shards on three nodes, one node leads two shards. The operator chose that imbalance
+    // at bootstrap, so it must not cause a split.
     let formed = settle(&upgrade(bootstrap(&uniform_nodes(3), 4, 3)));
     let replaced = remove_oldest_node(add_node(formed, 0));
     assert_eq!((replaced.nodes.len(), replaced.shards.len()), (3, 4));

@@ -1,4 +1,4 @@
-//! Tests of the splits that follow a cluster's nodes and load.
+//! Tests of the splits that happen when a cluster gains nodes or load.
 
 use cluster_config::{
     ClusterConfig, Command, GroupId, NodeId, NodeState, SLOTS, Setting, ShardLoad, SizeReport,

@@ -103,8 +103,9 @@ proptest! {
                 *used.entry(zone).or_default() += 1;
             }
             let fullest = used.values().copied().max().unwrap_or(0);
-            // No unused node may be in a zone that would have been a better choice than the fullest
-            // one.
+            // Check that the replicas are spread over zones. No node may have been passed over if
+            // its zone would have been a better choice than the zone with the most replicas of this
+            // shard.
             for (id, node) in eligible.iter().filter(|(id, _)| !shard.replicas.contains(id)) {
                 let in_zone = node.zone.as_ref().map_or(0, |zone| *used.get(zone).unwrap_or(&0));
                 prop_assert!(fullest <= in_zone + 1, "{id} was passed over for a fuller zone");
@@ -164,7 +165,8 @@ pub(crate) fn bootstrap(
 /// Plans and finishes moves until the plan is empty, checking each round. Returns the final config
 /// and the number of voters that moved.
 pub(crate) fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
-    // Only moves are made here. `growth` tests the splits.
+    // Set `bootstrap_nodes` so high that added nodes cause no splits. This function tests only
+    // moves, and `growth` tests the splits.
     let config = ClusterConfig { bootstrap_nodes: u32::MAX, ..config };
     let (previewed, after) = preview_plan(&config);
     let mut state = Some(config);
@@ -265,7 +267,8 @@ proptest! {
         let commands = plan(&config, PlanLimits::default());
         let mut later = Some(config);
         apply(&mut later, 0, "other", &Command::ChangeSetting(Setting::StorageQuotaBytes(7)));
-        // Only moves are tied to an epoch; a node without votes can be removed at any time.
+        // Look only at moves, because only they are tied to a config epoch. The removal of a node
+        // that votes in no group is accepted at any epoch.
         let moves = |command: &Command| matches!(command, Command::MoveShard { .. });
         // A proposer stops at the first refusal, so only the first move matters.
         if let Some(command) = commands.into_iter().find(moves) {
@@ -279,7 +282,7 @@ proptest! {
         let (config, moved) = converge(bootstrap(&uniform_nodes(count), shards, 3));
         prop_assert_eq!(moved, 0, "a balanced initial placement is stable");
         let mut grown = config;
-        // The metadata group may gain voters, which are not counted.
+        // The new node may also become a voter of the metadata group. That move is not counted.
         let voters = grown.voters.clone();
         grown.nodes.insert(NodeId(100), node(None, 1, NodeState::Ready));
         let (grown, moved) = converge(grown);

@@ -25,7 +25,7 @@ pub(crate) fn run(config: &mut ClusterConfig, command: &Command) -> ConfigApplyR
     applied
 }
 
-/// Returns the report of a scan that found these bytes in the shard's first slots.
+/// Returns the size report for a scan that found `slot_bytes` in the shard's first slots.
 fn scan_report(config: &ClusterConfig, group: GroupId, slot_bytes: &[u64]) -> Command {
     let slots = config.shards[&group].slots.clone();
     let halves = Halves::from_slot_bytes(slots.start, slot_bytes);
@@ -169,7 +169,8 @@ fn sizes_that_grow_at_the_same_rate_cause_no_move_however_their_reports_are_stag
     }
 }
 
-/// Two shards once moved back and forth forever, while four others kept a single replica.
+/// Regression test: two shards used to move back and forth forever, while four others kept a single
+/// replica.
 #[test]
 fn shards_get_their_missing_voters_before_others_are_balanced() {
     let mut config = bootstrap(&[(NodeId(1), node(None, 2, NodeState::Ready))].into(), 7, 3);

@@ -1,12 +1,13 @@
 //! Fencing tokens that make it safe to revoke an asset grant.
 //!
-//! A grant is recorded in the asset's log and the message that refers to the asset in the
-//! conversation's log, and the message can be delayed arbitrarily between the two. Before a grant
-//! is revoked, the conversation's grant epoch is therefore raised: from that log entry on, the
-//! conversation refuses messages that rely on an older grant.
+//! Sharing an asset takes two writes: first the grant in the asset's log, then the message that
+//! refers to the asset in the conversation's log. Any amount of time can pass between the two, so a
+//! grant that looks unused may belong to a message that is still on its way. Before a grant is
+//! revoked, the conversation's grant epoch is therefore raised. From that log entry on, the
+//! conversation refuses messages that rely on a grant of an older epoch.
 //!
-//! The grant epoch is stored separately from the conversation's state, because assets can be granted to
-//! conversations that do not exist yet.
+//! The grant epoch is stored separately from the conversation's state, because assets can be
+//! granted to conversations that do not exist yet.
 
 use crate::number::{GrantEpoch, Timestamp};
 use crate::outcome::{CommitInfo, Outcome};

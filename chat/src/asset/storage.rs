@@ -1,6 +1,8 @@
-//! Per-user storage quota: a running total plus one charge record per asset. The charge records
-//! make the commands idempotent: reserving twice counts once, and releasing an asset that was never
-//! reserved does nothing. Likewise, the last report of each conversation is kept.
+//! Tracks each user's storage quota, as a running total plus one charge record per asset.
+//!
+//! The charge records make the commands idempotent: reserving twice counts once, and releasing an
+//! asset that was never reserved does nothing. Conversations report how many bytes the user stores
+//! in them. To make these reports idempotent too, the last report from each conversation is kept.
 
 use serde::{Deserialize, Serialize};
 
@@ -91,8 +93,10 @@ pub fn apply_storage(
     }
 }
 
-/// Replaces `last`, a conversation's previous report, unless `report` is a repetition or was
-/// overtaken. Never refused: the bytes are already stored.
+/// Applies a conversation's usage report, which replaces its previous report, `last`. A duplicate
+/// or outdated report is ignored.
+///
+/// A report is never refused, because the bytes that it counts are already stored.
 pub fn apply_usage_report(
     usage: &mut StorageUsage,
     last: &mut UsageReport,

@@ -34,7 +34,7 @@ fn grant(by: &str, number: u16) -> AssetCommand {
     grant_in_epoch(0, by, number)
 }
 
-/// A grant whose proposer saw the given grant epoch.
+/// Returns a `Grant` command whose proposer saw `grant_epoch` as the conversation's grant epoch.
 fn grant_in_epoch(grant_epoch: u64, by: &str, number: u16) -> AssetCommand {
     let conversation = conversation(number);
     AssetCommand::Grant { conversation, by: user(by), grant_epoch: GrantEpoch(grant_epoch) }

@@ -1,7 +1,8 @@
-//! Who may join a group: departures, bans and invitations.
+//! Decides who may join a group, based on departures, bans and invitations.
 //!
-//! These rows grow with a group's past, not with its size, so they are not part of the
-//! [`Conversation`]. Only the commands that need one prefetch it.
+//! The number of rows that store departures, bans and revoked invitations grows with a group's
+//! history, not with its current size, so these rows are not part of the [`Conversation`]. A row is
+//! prefetched only for the commands that need it.
 
 use std::collections::BTreeSet;
 
@@ -17,21 +18,29 @@ use crate::number::{ChangeNumber, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
 
-/// Why a user is not a member of a group. Deleted when they join. The three facts are independent,
-/// so that removing or unbanning a user does not make the group forget that they left.
+/// Records why a user is not a member of a group. The record is deleted when the user joins.
+///
+/// The three fields are independent, so that removing or unbanning a user does not erase the fact
+/// that the user left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
     /// The user left, so other users cannot add them.
     pub left: bool,
     /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) just after another
-    /// member removed them; 0 if none did. Invitations from before it do not admit them.
+    /// member removed the user, or 0 if the user was not removed.
+    ///
+    /// The user cannot rejoin with an invitation that was created before that epoch.
     pub removed: ChangeNumber,
     /// The user is banned: they can neither be added nor join by invitation.
     pub banned: bool,
 }
 
 impl Departure {
-    /// The departure of a member who has `left`, or else was removed in change or epoch `number`.
+    /// Returns the record for a user whose membership has just ended. `left` is true if the user
+    /// left voluntarily.
+    ///
+    /// Otherwise the user was removed, and `number` is the change number or membership epoch of
+    /// that removal.
     pub(super) fn after_removal(left: bool, number: ChangeNumber) -> Self {
         Self { left, removed: if left { ChangeNumber(0) } else { number }, banned: false }
     }
@@ -60,11 +69,11 @@ pub struct InvitationId {
 }
 
 impl Conversation {
-    /// Checks that an invitation of `inviter` admits `user` at time `at`. `prefetched` needs the
-    /// user's departure and the inviter's revoked invitations.
+    /// Checks that an invitation created by `inviter` allows `user` to join at time `at`.
+    /// `prefetched` must contain the user's departure and the inviter's revoked invitations.
     ///
     /// # Errors
-    /// The first reason why it does not.
+    /// The first reason found why the user may not join.
     pub fn check_invitation(
         &self,
         at: Timestamp,
@@ -76,8 +85,9 @@ impl Conversation {
         if self.head.deleted {
             return Err(Refusal::NoSuchConversation);
         }
-        // A revocation is dropped once its invitation expires. The proposer has checked the expiry
-        // too, but earlier and by its own clock.
+        // The record that an invitation was revoked is dropped once the invitation expires. An
+        // expired invitation must therefore be refused here, or a revoked one could become usable
+        // again. The proposer has also checked the expiry, but earlier and by its own clock.
         if invitation.expires_at <= at {
             return Err(Refusal::InvitationExpired);
         }
@@ -113,7 +123,8 @@ pub(super) fn accept_invitation(
     admit(conversation, id, at, inviter, [user.clone()].into(), false, prefetched)
 }
 
-/// Records the revocation, and drops the inviter's records of invitations that have expired.
+/// Records that an invitation is revoked. Also drops the records of the inviter's revoked
+/// invitations that have expired.
 pub(super) fn revoke_invitation(
     conversation: &Conversation,
     at: Timestamp,
@@ -122,7 +133,8 @@ pub(super) fn revoke_invitation(
     invitation: InvitationId,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    // An inviter who has left may revoke too, because the invitation works again if they return.
+    // An inviter who has left the group may still revoke their own invitation, because the
+    // invitation would become valid again if they rejoined.
     if (by != inviter || conversation.head.deleted)
         && let Err(refusal) = conversation.authorize(by, Permission::Invite)
     {

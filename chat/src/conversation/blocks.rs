@@ -1,8 +1,8 @@
-//! Blocks between two users.
+//! Lets one user block another.
 //!
-//! They are stored with the pair's direct conversation, even before its first message, so a block
-//! and the messages that it refuses are ordered by one log. The blocker's
-//! [list](crate::User::blocks) is a copy.
+//! Blocks are stored with the two users' direct conversation, even if it has no message yet. A
+//! block and the messages that it must refuse are therefore ordered by the same log. The blocker's
+//! [list](crate::User::blocks) of blocked users is only a copy.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,8 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Returns whether `blocker` has blocked `user`. The two must be the pair of this row.
+    /// Returns whether `blocker` has blocked `user`. They must be the two users whose blocks this
+    /// row stores.
     pub fn has_blocked(self, blocker: &UserId, user: &UserId) -> bool {
         if blocker < user { self.by_low } else { self.by_high }
     }
@@ -50,8 +51,11 @@ pub(super) fn check_not_blocked(
     }
 }
 
-/// Blocks or unblocks `user`. The outcome's time is the version of the list entry. A repetition
-/// updates the list again, which repairs one that has diverged through data loss.
+/// Blocks or unblocks `user`. The time in the outcome serves as the version of the entry in the
+/// blocker's list of blocked users.
+///
+/// Repeating the command writes the list entry again. This repairs a list that no longer matches
+/// the stored blocks because data was lost.
 pub(super) fn set(
     id: ConversationId,
     at: Timestamp,

@@ -3,12 +3,12 @@
 //! As for sends, the order of the checks is part of the replicated behaviour and must not change:
 //!
 //! 1. A retry gets its original change number, even if the user has since been removed.
-//! 2. A non-member is refused, without learning whether a direct conversation exists. A blocked user
-//!    may only delete.
+//! 2. A non-member is refused, without learning whether a direct conversation exists. A blocked
+//!    user may only delete.
 //! 3. A message that does not exist, is not visible to the user or has expired cannot be changed.
 //! 4. A deleted message stays deleted. A second deletion is a duplicate of the first.
-//! 5. Only the sender may edit, and a system message only from their backend device. Each operation
-//!    needs its [`Permission`], except for taking back a reaction.
+//! 5. Only the sender may edit a message. A system message can be edited only from the sender's
+//!    backend device. Each operation needs its [`Permission`], except for removing a reaction.
 //! 6. The numbers of edits, reactions and pins are limited.
 //! 7. In an encrypted conversation, plaintext edits and reactions are refused and handshakes cannot
 //!    be deleted or pinned.
@@ -61,9 +61,9 @@ pub(super) fn change_info(change: &Change) -> CommitInfo {
 
 /// Why the checks of a change did not pass.
 enum Stop {
-    /// It is a duplicate or a conflict, or it is refused.
+    /// The outcome is already known: the change is a duplicate, a conflict, or refused.
     Decided(Outcome),
-    /// The next check needs this part of the target.
+    /// The next check needs this part of the target message, which has not been prefetched.
     Missing(TargetPart),
 }
 
@@ -79,10 +79,11 @@ impl From<TargetPart> for Stop {
     }
 }
 
-/// Returns the next part of the target that must be added to `prefetched` before `command` is
-/// applied, or `None` if it has enough. A part is asked for only if the target exists.
+/// Returns the next part of the target message that must be added to `prefetched` before `command`
+/// is applied, or `None` if nothing is missing.
 ///
-/// `prefetched` must have all other rows of the command. `conversation` is left as it was.
+/// A part is requested only if the target exists. `prefetched` must already contain all other rows
+/// that the command needs. `conversation` is not changed.
 pub fn missing_target_part(
     conversation: &mut Conversation,
     command: &ChangeMessage,
@@ -200,7 +201,8 @@ fn check_op(
     let delete_any = Permissions::of(&[Permission::Delete, Permission::Moderate]);
     let checked = match &command.op {
         MessageOp::Edit(_) if prefetched.header()?.sender != *by => Err(Refusal::NotAllowed),
-        // Otherwise a user could put their own words into a notice from the application.
+        // Only the backend device may edit a system message. Otherwise a user could put their own
+        // words into a notice from the application.
         MessageOp::Edit(_)
             if prefetched.header()?.is_system && command.device != DeviceId::backend(by) =>
         {
@@ -210,7 +212,8 @@ fn check_op(
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
         MessageOp::Edit(_) => conversation.authorize(by, Permission::Edit),
-        // A moderator can delete a message even if its row is damaged, so its sender is not read.
+        // A user who may delete any message is allowed without a look at who sent this one. Because
+        // the sender is not read, a moderator can delete a message even if its row is damaged.
         MessageOp::Delete if conversation.authorize(by, delete_any).is_ok() => Ok(()),
         MessageOp::Delete if prefetched.header()?.sender == *by => {
             conversation.authorize(by, Permission::Delete)
@@ -252,11 +255,13 @@ pub(super) struct CheckedChange<'a> {
     pub(super) by: &'a UserId,
     pub(super) seq: Seq,
     pub(super) op: &'a MessageOp,
-    /// Without a digest, the change gets no deduplication record.
+    /// The digest for the change's deduplication record. If it is `None`, no such record is
+    /// written.
     pub(super) digest: Option<Digest>,
 }
 
-/// Records a change. A reaction needs only the target's patch, and any other change all of it.
+/// Records a change. For a reaction, only the target's patch must be prefetched. Any other change
+/// needs the whole target message.
 pub(super) fn accept(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -316,7 +321,8 @@ pub(super) fn accept(
     }
 }
 
-/// Returns the fields besides the text that `edit` stores, for a message that reads as `current`.
+/// Returns the custom data and mentions that must be stored for `edit`. `current` is the message's
+/// content before this edit.
 fn changed_metadata(
     conversation: &Conversation,
     edit: &MessageEdit,
@@ -371,8 +377,8 @@ fn update_patch(patch: &mut MessagePatch, change: &Change, keeps_text: bool) {
     assert!(patch.edits.len() <= EDITS_MAX && patch.reactions.len() <= REACTIONS_MAX);
 }
 
-/// The message without its content and salt. The other fields that the hash chain covers stay,
-/// including the digest, so that the chain can still be verified.
+/// Returns a copy of the message without its content and salt. The other fields that the hash chain
+/// covers are kept, including the digest, so that the chain can still be verified.
 fn erase(message: &Message) -> Message {
     let client_timestamp = message.body.client_timestamp.clone();
     Message {

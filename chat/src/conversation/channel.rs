@@ -1,15 +1,16 @@
-//! Channels: groups in which no command reads or writes rows in proportion to the members or the
-//! authors (decisions 0071 and 0098).
+//! Implements channels: groups in which the number of rows that a command reads or writes does not
+//! grow with the number of members or authors (decisions 0071 and 0098).
 //!
-//! Every member has a [`ChannelMember`] row outside the [`Conversation`], whose `members` are only
-//! the owners and admins. The caller prefetches the rows of the users that a command names.
-//! [`load_members`] adds them to `members`, so that the rules for groups apply unchanged, and
-//! [`unload_members`] takes the ordinary members out again.
+//! Every member has a [`ChannelMember`] row outside the [`Conversation`], whose `members` field
+//! holds only the owners and admins. The caller prefetches the rows of the users that a command
+//! names. [`load_members`] adds those users to `members`, so that the rules for groups apply
+//! unchanged, and [`unload_members`] removes the ordinary members again after the command.
 //!
-//! [`channel_authors`](super::channel_authors) does the same with the rows of those who write.
+//! [`channel_authors`](super::channel_authors) does the same with the rows of the users who write
+//! in the channel.
 //!
-//! Joining and leaving append nothing to the change log, because every member would receive it.
-//! They advance [`ChannelHead::membership_epoch`] instead.
+//! Joining and leaving append nothing to the change log, because every member would receive that
+//! change. They advance [`ChannelHead::membership_epoch`] instead.
 
 use std::collections::BTreeSet;
 
@@ -72,14 +73,15 @@ impl ConversationHead {
         self.channel.is_some()
     }
 
-    /// Returns who may post, if this is a channel. In a managed one, that follows from its permissions.
+    /// Returns who may post, or `None` if this is not a channel. For a managed channel, the result
+    /// is derived from the permissions of its ordinary members.
     pub fn posting(&self) -> Option<Posting> {
         let members_post = self.permissions(Role::Member).contains(Permission::Post);
         self.channel.map(|_| if members_post { Posting::Members } else { Posting::Admins })
     }
 
-    /// Returns the number that an invitation created now stores. Every later removal has a higher
-    /// one.
+    /// Returns the epoch to store in an invitation that is created now. Any later removal of a
+    /// member has a higher epoch.
     pub fn invitation_epoch(&self) -> ChangeNumber {
         self.channel.map_or(self.last_change, |channel| channel.membership_epoch)
     }
@@ -166,7 +168,8 @@ pub(super) fn load_members(conversation: &mut Conversation, prefetched: &Prefetc
     }
 }
 
-/// Calls `read` on the conversation as a command sees it: with a channel's prefetched members.
+/// Calls `read` with the conversation in the state that a command would see. For a channel, that
+/// state includes the prefetched members.
 pub(super) fn with_members<T>(
     conversation: &mut Conversation,
     prefetched: &PrefetchedRows,
@@ -213,8 +216,8 @@ pub(super) fn unload_members(
     }
 }
 
-/// Makes `new` ordinary members, unless that exceeds the channel's limit. `passive` is the value of
-/// [`Member::passive`] for all of them.
+/// Adds the users in `new` as ordinary members, unless that would exceed the channel's member
+/// limit. `passive` is the value of [`Member::passive`] for all of them.
 pub(super) fn admit(
     conversation: &mut Conversation,
     new: BTreeSet<UserId>,
@@ -255,8 +258,8 @@ pub(super) fn remove_member(
 ) -> ApplyResult {
     let Some(member) = conversation.members.get(user) else {
         let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
-        // Removing a user who has left is recorded once, so that they cannot rejoin with an earlier
-        // invitation.
+        // If the user has already left, the removal is still recorded, but only once. The record
+        // prevents the user from rejoining with an earlier invitation.
         let before = prefetched.departure(user);
         if before.left && before.removed == ChangeNumber(0) {
             let channel = channel_head(&mut conversation.head);
@@ -288,7 +291,8 @@ pub(super) fn remove_even_last_owner(
     }
 }
 
-/// Removes a member. If they were the last owner, an admin is promoted, which is a change.
+/// Removes a member. If they were the last owner, an admin is promoted, and the promotion is
+/// recorded in the change log.
 fn end_membership(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -317,8 +321,8 @@ fn end_membership(
     applied
 }
 
-/// Deletes those rows of `members` that a deleted channel still has, and removes it from their
-/// conversation lists.
+/// Deletes the remaining member rows of `members` from a deleted channel, and removes the channel
+/// from those users' conversation lists.
 pub(super) fn purge_members(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -332,7 +336,8 @@ pub(super) fn purge_members(
     channel_head(&mut conversation.head).member_count -= members.len() as u64;
     let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     applied.writes.head = !members.is_empty();
-    // The retention index lists the channel until its last member row is gone.
+    // The channel stays in the retention index until its last member row is deleted, so its index
+    // entry may need an update whenever member rows are deleted.
     applied.writes.retention = !members.is_empty();
     for user in members {
         applied.outbox.push(OutboxOp::RemoveFromList { user: user.clone(), conversation: id });
@@ -341,7 +346,8 @@ pub(super) fn purge_members(
     applied
 }
 
-/// Advances the read marker of a member if `is_read`. A confirmation of delivery stores nothing.
+/// Applies a confirmation to a channel. If `is_read`, it advances the member's read marker. A
+/// confirmation of delivery alone stores nothing.
 pub(super) fn confirm(
     head: &ConversationHead,
     user: &UserId,

@@ -1,13 +1,16 @@
 //! Keeps the rows of a channel's authors outside its loaded state, so that a command costs the same
 //! with ten authors or 100,000 (decision 0098).
 //!
-//! A user's usage, sender states and history are either all in the [`Conversation`], or all in one
-//! [`ChannelAuthor`] row. The conversation holds this data if it has the user's usage. The data moves
-//! there when a user who has not posted before acts as an owner or admin. The row then has only an
-//! older copy of the usage, which [`Conversation::load_usage`] ignores.
+//! A user's storage usage, sender states and history are always stored together: either all in the
+//! [`Conversation`], or all in one [`ChannelAuthor`] row. So if the conversation has a user's
+//! usage, it has the rest of that user's data too.
+//!
+//! A user's data moves from the author row into the conversation when the user acts as an owner or
+//! admin and has not posted before. The author row then has only an outdated copy of the usage,
+//! which [`Conversation::load_usage`] ignores.
 //!
 //! The caller prefetches the rows that a command may change. [`LoadedAuthors`] adds them to the
-//! conversation, so that the rules for groups apply unchanged, and takes them out again afterwards.
+//! conversation, so that the rules for groups apply unchanged, and removes them again afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +27,7 @@ pub struct ChannelAuthor {
     pub usage: Usage,
     /// The send state of each of their devices that has posted.
     pub sender_states: BTreeMap<DeviceId, SenderState>,
-    /// What remains of their ended devices.
+    /// The state kept from the user's devices whose sessions have ended.
     pub history: Option<MemberHistory>,
 }
 
@@ -35,9 +38,10 @@ impl ChannelAuthor {
 }
 
 impl Conversation {
-    /// Returns the users whose [author rows](PrefetchedRows::channel_authors) must be prefetched for
-    /// `command`. `prefetched` must have the messages that it changes or expires. There are none
-    /// unless this is a channel.
+    /// Returns the users whose [author rows](PrefetchedRows::channel_authors) must be prefetched
+    /// for `command`. The result is empty unless this is a channel.
+    ///
+    /// `prefetched` must already contain the messages that the command changes or expires.
     pub fn channel_authors_to_prefetch(
         &self,
         command: &Command,
@@ -58,7 +62,8 @@ impl Conversation {
             ) => Some(user),
             _ => None,
         };
-        // Deleting or expiring a message refunds its sender.
+        // Deleting or expiring a message reduces its sender's storage usage, so the sender's row is
+        // needed.
         let messages = prefetched.target.iter().chain(&prefetched.expiring);
         let users = messages.map(|it| &it.message.sender).chain(new_author(command)).chain(actor);
         users.filter(|user| !self.usage.contains_key(*user)).cloned().collect()
@@ -72,7 +77,8 @@ impl Conversation {
     }
 }
 
-/// Returns the user whose row `command` may create, or move into the conversation.
+/// Returns the user for whom `command` may create an author row, or whose author row it may move
+/// into the conversation.
 fn new_author(command: &Command) -> Option<&UserId> {
     match command {
         Command::Send(message) | Command::Import { message, .. } => Some(&message.sender),
@@ -85,7 +91,8 @@ fn new_author(command: &Command) -> Option<&UserId> {
     }
 }
 
-/// The users whose author rows are in a channel's state for the duration of one command.
+/// The users whose author rows have been added to a channel's in-memory state for the duration of
+/// one command.
 #[derive(Default)]
 pub(super) struct LoadedAuthors {
     users: BTreeSet<UserId>,
@@ -110,8 +117,10 @@ impl LoadedAuthors {
         Self { users, keeps_sender_loaded }
     }
 
-    /// Must follow [`unload_members`](super::channel::unload_members), which leaves only the owners
-    /// and admins as members.
+    /// Takes the authors' rows out of the channel's state again after a command.
+    ///
+    /// Must be called after [`unload_members`](super::channel::unload_members), which leaves only
+    /// the owners and admins as members.
     pub(super) fn unload(
         self,
         conversation: &mut Conversation,
@@ -124,13 +133,16 @@ impl LoadedAuthors {
             let may_stay = conversation.is_member(&user)
                 || (self.keeps_sender_loaded && writes.message.is_some());
             if may_stay && !stored.is_some_and(ChannelAuthor::has_posted) {
-                // Saves the usage in the conversation's own row from now on.
+                // The user's data stays in the conversation. From now on, their usage is saved with
+                // the conversation instead of in an author row.
                 writes.usage.extend(stored.map(|_| user));
             } else {
                 unload_author(conversation, user, stored, writes);
             }
         }
-        // It must not include the histories that were just taken out.
+        // If the command changed a member history, it computed the progress while the authors'
+        // histories were still loaded. The progress must not include those histories, so compute it
+        // again.
         if has_recomputed_progress {
             let Conversation { members, cursors, member_histories, .. } = &*conversation;
             conversation.progress = Progress::compute(members, cursors, member_histories);
@@ -138,7 +150,8 @@ impl LoadedAuthors {
     }
 }
 
-/// Takes the rows of `user` out of the conversation, and replaces their writes by that of one author row.
+/// Removes the rows of `user` from the conversation, and replaces the writes of those rows with a
+/// single write of the user's author row.
 fn unload_author(
     conversation: &mut Conversation,
     user: UserId,

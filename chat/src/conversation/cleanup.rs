@@ -1,6 +1,8 @@
-//! Applies the commands that the cluster issues on its own authority: a moderator's deletion, the
-//! erasure of a deleted user's content, the removal of ended devices (decision 0064), and the removal
-//! of a deleted channel's members.
+//! Applies the commands that the cluster itself issues, rather than a member of the conversation.
+//!
+//! These are a moderator's deletion, the erasure of a deleted user's content, the removal of
+//! devices whose sessions have ended (decision 0064), and the removal of a deleted channel's
+//! members.
 //!
 //! None of them needs a membership or a role, and each is idempotent.
 
@@ -22,10 +24,12 @@ use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
 
-/// A command that no member issues. Its proposer has checked the authority for it.
+/// A command that the cluster issues itself, not on behalf of a member. The proposer has already
+/// checked that the command is authorized.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CleanupCommand {
-    /// Deletes a message. The change names the message's sender as its author.
+    /// Deletes a message. The change log records the deletion as if the message's sender had made
+    /// it.
     DeleteMessage {
         /// The message to delete.
         seq: Seq,
@@ -36,8 +40,9 @@ pub enum CleanupCommand {
         user: UserId,
         /// The message reacted to.
         seq: Seq,
-        /// The change that recorded the reaction. It is only validated: 0.1 refused a number outside
-        /// the change log, and replaying its commands must give the same state.
+        /// The number of the change that recorded the reaction. It is used only for validation:
+        /// version 0.1 refused a number outside the change log, and replaying that version's
+        /// commands must give the same state.
         change: ChangeNumber,
     },
     /// Closes a direct conversation for good, because one of its users was deleted.
@@ -45,11 +50,12 @@ pub enum CleanupCommand {
         /// The deleted user.
         user: UserId,
     },
-    /// Deletes a direct conversation for good, as [`Command::DeleteGroup`](crate::Command::DeleteGroup)
-    /// does a group. Needs feature level 2.
+    /// Permanently deletes a direct conversation, in the same way that
+    /// [`Command::DeleteGroup`](crate::Command::DeleteGroup) deletes a group. Needs feature level
+    /// 2.
     DeleteDirect,
-    /// Removes a user from a channel, even if it then has no owner. The user was deleted, or has blocked
-    /// the one who added them.
+    /// Removes a user from a channel, even if the channel then has no owner. Issued when the user
+    /// was deleted, or has blocked the user who added them.
     LeaveChannel {
         /// The deleted user.
         user: UserId,
@@ -62,8 +68,9 @@ pub enum CleanupCommand {
     /// Deletes the [`Cursor`] and [`SenderState`] rows of a device without a session, after merging
     /// their positions and message count into its user's [`MemberHistory`].
     ///
-    /// Refused ([`Refusal::NotAllowed`]) if the rows differ from those given, so that a delayed
-    /// command cannot remove what a later session with the same device id has written.
+    /// The command is refused ([`Refusal::NotAllowed`]) if the stored rows differ from `cursor` and
+    /// `sender_state`. Otherwise a delayed command could remove what a later session with the same
+    /// device id has written.
     RemoveDevice {
         /// The device's user.
         user: UserId,
@@ -78,7 +85,9 @@ pub enum CleanupCommand {
 
 impl CleanupCommand {
     /// Returns the message to prefetch as [`PrefetchedRows::target`], if any.
-    /// [`Self::EraseReaction`] needs only its patch, and a deletion that is refused also its header.
+    ///
+    /// [`Self::EraseReaction`] needs only the message's patch. A deletion that is refused needs
+    /// only the patch and the header.
     pub fn target(&self) -> Option<Seq> {
         match self {
             Self::DeleteMessage { seq } | Self::EraseReaction { seq, .. } => Some(*seq),
@@ -91,15 +100,17 @@ impl CleanupCommand {
     }
 }
 
-/// A conversation's state for one user that belongs to no current device: mainly the merged cursors
-/// and message counts of their ended (signed-out) devices. It stays after the user has left.
+/// The per-user state of a conversation that does not belong to any of the user's current devices.
+///
+/// It mainly holds the merged cursors and message counts of the user's ended (signed-out) devices.
+/// It is kept after the user has left the conversation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberHistory {
     /// The highest delivered and read positions of the ended devices.
     pub progress: UserProgress,
     /// The number of messages that the ended devices sent.
     pub sent: u64,
-    /// None of those messages has a higher seq.
+    /// An upper bound on the seqs of the messages that the ended devices sent.
     pub sent_up_to: Seq,
     /// The user was deleted, which closes the conversation. Only set in a direct conversation.
     pub user_deleted: bool,
@@ -120,7 +131,7 @@ impl Conversation {
         self.member_histories.get(user).is_some_and(|record| record.user_deleted)
     }
 
-    /// Returns the command that removes each device of `user` that has a cursor or a sender state.
+    /// Returns one removal command for each device of `user` that has a cursor or a sender state.
     pub fn device_removals(&self, user: &UserId) -> Vec<(DeviceId, CleanupCommand)> {
         let devices = self.cursors.keys().chain(self.sender_states.keys()).copied();
         let removal = |device| match self.device_rows(user, device) {
@@ -165,7 +176,8 @@ pub(super) fn apply(
             refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) })
         }
         (CleanupCommand::EraseReaction { user, seq, .. }, Some(patch)) => {
-            // An expiry earlier in the batch may have dropped the patch.
+            // An expiry command earlier in the same batch may have dropped the message's patch, so
+            // check that the message has not expired.
             let is_current = seq > conversation.head.expired && patch.reactions.contains_key(&user);
             let removal = MessageOp::React(String::new());
             let removal = CheckedChange { by: &user, seq, op: &removal, digest: None };
@@ -213,7 +225,8 @@ fn delete_message(
         return outcome_only(changes::repeated_deletion(conversation, seq, change));
     }
     let header = prefetched.header().expect("the caller prefetched the header");
-    // Devices that were offline need every MLS handshake to catch up.
+    // An MLS handshake cannot be deleted, because devices that were offline need every handshake to
+    // catch up.
     if header.is_handshake {
         return refused(Refusal::NotAllowed);
     }

@@ -5,9 +5,9 @@
 //! handshake is a compare-and-set on the epoch: it is accepted only if it was created in the
 //! current epoch, so exactly one of two concurrent handshakes wins.
 //!
-//! A removed member still has the keys of earlier epochs. After a removal, messages of those epochs
-//! are therefore refused, and no message is accepted until a handshake arrives whose author knew of
-//! the removal.
+//! A removed member still has the keys of all epochs so far. After a removal, messages of those
+//! epochs are therefore refused. Messages are accepted again only after a new handshake from an
+//! author who knew of the removal.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +25,12 @@ use crate::outcome::Refusal;
 pub struct EncryptionState {
     /// The current epoch, which is the number of handshakes so far; at least 1.
     pub epoch: Epoch,
-    /// The oldest epoch whose messages are still accepted. It is `epoch + 1` while a removal awaits
-    /// a rekey.
+    /// The oldest epoch whose messages are still accepted. After a member is removed, it is
+    /// `epoch + 1` until the next handshake replaces the keys, so no message is accepted in
+    /// between.
     pub oldest: Epoch,
-    /// The last change that removed a member. The author of a handshake must have seen it.
+    /// The number of the last change that removed a member. A handshake is accepted only if its
+    /// author has seen that change.
     pub removal: ChangeNumber,
 }
 
@@ -129,8 +131,10 @@ fn check_handshake(
     }
 }
 
-/// Checks the first handshake. Its sender must be allowed to encrypt, which in a channel nobody is, and
-/// the group must be within the encrypted member limit.
+/// Checks the handshake that turns encryption on. Its sender must have the permission to encrypt,
+/// and the group must be within the member limit for encrypted groups.
+///
+/// Nobody has that permission in a channel.
 fn check_first_handshake(conversation: &Conversation, sender: &UserId) -> Result<(), Refusal> {
     conversation.authorize(sender, Permission::Encrypt)?;
     if conversation.members.len() > ENCRYPTED_MEMBERS_MAX {
@@ -161,7 +165,8 @@ pub(super) fn advance_epoch(head: &mut ConversationHead) {
     });
 }
 
-/// Requires a rekey because the head's last change removed a member.
+/// Marks the conversation as needing new keys. Call it when the conversation's last change removed
+/// a member.
 pub(super) fn require_rekey(head: &mut ConversationHead) {
     let removal = head.last_change;
     if let Some(encryption) = &mut head.encryption {

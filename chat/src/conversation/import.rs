@@ -1,9 +1,10 @@
-//! Applies imported messages: history from another system, with its own senders and times
-//! (decision 0082).
+//! Applies imported messages: history from another system, with its own senders and times (decision
+//! 0082).
 //!
-//! They are a prefix of the conversation, [`ConversationHead::imported`](super::ConversationHead).
-//! That one number makes them read and delivered for every present and future member, without a
-//! write to any cursor. The sender need not be a member, and no event is published.
+//! Imported messages form a prefix of the conversation, which ends at
+//! [`ConversationHead::imported`](super::ConversationHead). All messages up to that seq count as
+//! read and delivered for every present and future member, so no cursor needs to be written. The
+//! sender need not be a member, and no event is published.
 
 use super::changes::{self, CheckedChange};
 use super::send::{accept, add_to_list_ops, check_grants, new_direct};
@@ -18,8 +19,8 @@ use crate::outcome::{Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
 
 impl ConversationHead {
-    /// Returns whether messages may still be imported: none has been sent live. The handshake that
-    /// turns encryption on counts as a live message.
+    /// Returns whether messages may still be imported, which is the case until the first message is
+    /// sent normally. The handshake that turns encryption on counts as such a message.
     pub fn accepts_import(&self) -> bool {
         self.imported == self.last_seq && !self.deleted
     }
@@ -60,8 +61,11 @@ pub(super) fn import(
     applied
 }
 
-/// Records a reaction to the last message, as early as the change log allows. It is a change like any other
-/// reaction, because export and erasure find a user's reactions in the change log.
+/// Records an imported reaction to the last message, with the earliest time that the change log
+/// allows.
+///
+/// Like any other reaction, it is recorded as a change, because export and erasure find a user's
+/// reactions in the change log.
 pub(super) fn import_reaction(
     conversation: &mut Conversation,
     id: ConversationId,

@@ -1,10 +1,11 @@
 //! Applies group commands: creation, membership, roles and renaming.
 //!
-//! These commands use no seq. Changes to a group go into the change log, and their position in the
-//! Raft log determines who may send and see which messages. A change that is already in effect is
-//! accepted without being recorded, so retries are harmless.
+//! These commands do not consume a seq. Changes to a group go into the change log, and their
+//! position in the Raft log determines who may send and see which messages. A change that is
+//! already in effect is accepted without being recorded, so retries are harmless.
 //!
-//! Where a channel differs, the permission is checked here and [`channel`] does the rest.
+//! For the commands that work differently in a channel, this module checks the permission and then
+//! calls [`channel`] to do the rest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -153,7 +154,8 @@ pub(super) fn add_members(
     }
 }
 
-/// Makes `new` members, if the group has room. The caller has checked that `by` may add them.
+/// Adds the users in `new` as members, unless that exceeds the group's member limit. The caller has
+/// checked that `by` may add them.
 pub(super) fn admit(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -200,14 +202,16 @@ fn admit_to_group(
     let joined_change = change.number;
     let member = Member { joined_at, joined_change, passive, ..Member::initial(Role::Member) };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
-    // The backend may add members to a group that everyone has left.
+    // The group may have no owner here, because the backend may add members to a group that
+    // everyone has left.
     promote_successor(conversation, Role::Member);
     conversation.progress.members_changed(&conversation.members);
     assert!(conversation.members.len() <= MEMBERS_MAX && outbox.len() == new.len());
     group_changed(change, new, outbox)
 }
 
-/// Removes `user`, if `by` has `permission`. Removing another admin or owner takes more.
+/// Removes `user`, if `by` has `permission`. Removing another admin or owner requires
+/// `Permission::SetRoles` instead.
 pub(super) fn remove_member(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -228,7 +232,8 @@ pub(super) fn remove_member(
         return channel::remove_member(conversation, id, at, by, user, prefetched);
     }
     let Some(member) = conversation.members.remove(user) else {
-        // Removing a user who has left is recorded once, to defeat the invitations created so far.
+        // If the user has already left, the removal is still recorded, but only once. The record
+        // prevents the user from rejoining with the invitations created so far.
         let before = prefetched.departure(user);
         if before.left && before.removed == ChangeNumber(0) {
             let kind = ChangeKind::Removed { member: user.clone(), promoted: None };
@@ -300,7 +305,8 @@ pub(super) fn delete(conversation: &mut Conversation, id: ConversationId) -> App
     }
 }
 
-/// Sets a group's name, custom data and settings. The change log records a new name, or else new settings.
+/// Sets a group's name, custom data and settings. The change log records `Renamed` if the name
+/// changed, and otherwise `Updated` if the settings changed.
 pub(super) fn update(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -334,7 +340,8 @@ pub(super) fn update(
     applied
 }
 
-/// Checks that the group can have these settings, and that `by` is the backend where that is needed.
+/// Checks that the group can have these settings. Some settings can be changed only by the backend;
+/// for those, also checks that `by` is the backend.
 fn check_settings(
     head: &ConversationHead,
     by: &UserId,
@@ -389,13 +396,14 @@ pub(super) fn set_role(
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
     let would_have_owner = role == Role::Owner || owners > usize::from(member.role == Role::Owner);
-    // A managed group never has an owner, and any other needs one. So a channel whose owner was deleted
-    // must get a new one before it can have an admin.
+    // A managed group never has an owner, and every other group needs one. So if a channel's owner
+    // was deleted, the channel must get a new owner before anyone can be made an admin.
     let needs_owner = !conversation.head.is_managed();
     if would_have_owner != needs_owner {
         return refused(Refusal::NotAllowed);
     }
-    // Only a channel can have an ordinary member besides as many owners and admins.
+    // A channel's owners and admins are limited to `MEMBERS_MAX`. Only a channel can fail this
+    // check, because no other group can have that many owners and admins plus an ordinary member.
     if member.role == Role::Member && is_full {
         return refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
     }
@@ -433,8 +441,8 @@ pub(super) fn group_changed(
     }
 }
 
-/// Promotes the first of the [`successors`] among the members with at least the `eligible` role, if an
-/// ordinary group has no owner left.
+/// If a group that is not managed has no owner left, promotes the first of the [`successors`] to
+/// owner. Only members with at least the `eligible` role are considered.
 pub(super) fn promote_successor(conversation: &mut Conversation, eligible: Role) -> Option<UserId> {
     let members = &mut conversation.members;
     if conversation.head.is_managed() || members.values().any(|member| member.role == Role::Owner) {
@@ -446,8 +454,8 @@ pub(super) fn promote_successor(conversation: &mut Conversation, eligible: Role)
     Some(user)
 }
 
-/// Returns the candidates in the order in which they follow the last owner: the highest role first,
-/// then the earliest to join, then the lowest id.
+/// Returns the candidates to succeed the last owner, in order of precedence: the highest role
+/// first, then the earliest to join, then the lowest id.
 pub fn successors<'a>(
     candidates: impl Iterator<Item = (&'a UserId, &'a Member)>,
 ) -> Vec<&'a UserId> {
@@ -455,8 +463,8 @@ pub fn successors<'a>(
     ranks.collect::<BTreeSet<_>>().into_iter().map(|(_, _, user)| user).collect()
 }
 
-/// Returns the operations that add a group to the lists of `users`. `by` is the user who adds them, unless
-/// they or the application have asked for it.
+/// Returns the operations that add a group to the conversation lists of `users`. `by` is the user
+/// who adds them, or `None` if they asked to join or the application added them.
 fn add_to_list_ops(
     conversation: ConversationId,
     group: &GroupId,

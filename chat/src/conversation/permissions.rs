@@ -1,8 +1,9 @@
 //! Decides what a member may do in a conversation (`docs/reference/managed-groups.md`).
 //!
-//! Every check of a role goes through [`ConversationHead::permissions`]. In an ordinary conversation the
-//! answer is fixed. In a *managed* group, which the application's backend creates and which has no
-//! owner, the backend has stored the answer in the head.
+//! Every check of a role goes through [`ConversationHead::permissions`]. In an ordinary
+//! conversation, each role has fixed permissions. A *managed* group is created by the application's
+//! backend and has no owner. The backend sets the permissions of its roles, which are stored in the
+//! head.
 
 use std::fmt;
 use std::ops::BitOr;
@@ -54,7 +55,8 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// The permissions that the backend can give to a role, and that clients are told of.
+    /// The permissions that the backend can grant to a role. These are also the ones that are
+    /// reported to clients.
     pub const GRANTABLE: [Self; 15] = [
         Self::Post,
         Self::Attach,
@@ -102,7 +104,8 @@ impl Permission {
 pub struct Permissions(pub u32);
 
 impl Permissions {
-    /// The empty set. As a requirement, it asks only for membership.
+    /// The empty set. If it is used as the set of required permissions, the user only has to be a
+    /// member.
     pub const NONE: Self = Self(0);
     /// What a member of a managed group may do, unless the backend says otherwise.
     pub const WRITE: Self = {
@@ -136,11 +139,11 @@ impl Permissions {
         Permission::GRANTABLE.into_iter().filter(move |permission| self.contains(*permission))
     }
 
-    /// Returns what it takes to send `body`.
+    /// Returns the permissions required to send `body`.
     ///
-    /// A device must be able to join an encrypted group and to change its keys in order to read, so only
-    /// the first handshake needs a permission. An encrypted edit or reaction looks like any other
-    /// encrypted message, and so needs `post`.
+    /// Only the first handshake needs a permission. Later ones need none, because even a device
+    /// that only reads must be able to join an encrypted group and to change its keys. An encrypted
+    /// edit or reaction looks like any other encrypted message, and so needs `post`.
     pub fn to_send(body: &Body) -> Self {
         let content = match body.handshake() {
             Some(_) if body.starts_encryption() => Permission::Encrypt.into(),
@@ -198,7 +201,8 @@ impl ConversationHead {
         self.managed.is_some()
     }
 
-    /// Returns whether its members' lists leave this group out, because nobody has written in it yet.
+    /// Returns whether this group is omitted from its members' conversation lists, because nobody
+    /// has written in it yet.
     pub fn is_unlisted(&self) -> bool {
         self.is_managed() && self.last_seq.0 == 0
     }
@@ -233,12 +237,14 @@ impl ConversationHead {
         }
     }
 
-    /// Checks that a user has all `required` permissions. `role` is theirs, or `None` for a non-member.
+    /// Checks that a user has all `required` permissions. `role` is the user's role, or `None` for
+    /// a non-member.
     ///
     /// # Errors
-    /// - `NotAMember` for a stranger to a group.
-    /// - `NoSuchConversation` for a deleted conversation, and for a stranger to a direct one. Its id can
-    ///   be computed from the two names, so another error would reveal that the two users talk.
+    /// - `NotAMember` for a non-member of a group.
+    /// - `NoSuchConversation` for a deleted conversation, and for a non-member of a direct
+    ///   conversation. Anyone can compute a direct conversation's id from the two names, so a
+    ///   different error would reveal that the two users talk to each other.
     /// - `LacksPermission` in a managed group, and otherwise `PostingNotAllowed` or `NotAllowed`.
     pub fn authorize(
         &self,

@@ -69,10 +69,13 @@ pub(super) fn set(
     }
 }
 
-/// Returns the oldest pin if no member can see its message any more, and so no member could unpin it. Without
-/// giving way, such pins would fill the limit for good.
+/// Returns the oldest pin if no member can see its message any more.
 ///
-/// Of a channel, only the owners, the admins and the requesting member are loaded, so only they count.
+/// No member can unpin a message that they cannot see, so such a pin would count against the limit
+/// forever. When the limit is reached, a new pin therefore replaces it.
+///
+/// For a channel, only the owners, the admins and the requesting member are loaded, so only they
+/// are considered.
 fn oldest_unreachable_pin(Conversation { head, members, .. }: &Conversation) -> Option<Seq> {
     let oldest = *head.pins.first()?;
     members.values().all(|member| oldest < head.visible_from(member)).then_some(oldest)

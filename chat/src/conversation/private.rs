@@ -1,8 +1,12 @@
-//! What one member sets for themselves alone: deleting the history, and marking the conversation as unread.
+//! Applies the commands that affect only the member who issues them: deleting the history, and
+//! marking the conversation as unread.
 //!
-//! Both are fields of the member's row, and not of their list entry, which is in another shard. So every read
-//! of messages, which loads that row anyway, respects the deletion, and the command that confirms reading
-//! also removes the mark. Neither moves a cursor or enters the change log, so other members notice nothing.
+//! Both settings are stored in the member's row of the conversation. They are not stored in the
+//! entry of the user's conversation list, which is in another shard. This has two benefits. Every
+//! read of messages loads the member's row anyway, so it can hide the deleted history. And the
+//! command that confirms reading can remove the unread mark in the same step.
+//!
+//! Neither command moves a cursor or adds to the change log, so other members notice nothing.
 
 use super::{Conversation, Member, head_info, outcome_only, refused};
 use crate::event::{ApplyResult, PrivateChange};
@@ -10,8 +14,8 @@ use crate::id::UserId;
 use crate::number::Seq;
 use crate::outcome::{Outcome, Refusal};
 
-/// Hides the messages up to `up_to` from `user`, and removes their unread mark. A lower `up_to` than before
-/// shows no message again.
+/// Hides the messages up to `up_to` from `user`, and removes their unread mark. Messages that are
+/// already hidden stay hidden, even if `up_to` is lower than before.
 pub(super) fn clear_history(
     conversation: &mut Conversation,
     user: &UserId,
@@ -58,7 +62,8 @@ fn apply(
     applied
 }
 
-/// Changes the row of a member, and records that in `applied` unless nothing has changed.
+/// Changes a member's row. If the row is then different from before, adds it to the writes in
+/// `applied`.
 fn update(
     conversation: &mut Conversation,
     user: &UserId,

@@ -1,10 +1,13 @@
-//! Aggregated delivery and read progress: each user's furthest position over their devices, and the
-//! minimum over the other members (the watermark), from which receipts are computed.
+//! Aggregates delivery and read progress, from which receipts are computed.
 //!
-//! This state is derived from members and cursors and maintained incrementally. Each watermark tracks
-//! the two members who are furthest behind. A confirmation can change the watermark only if it comes
-//! from one of them, and then the next member at the same position takes over. All confirmations of
-//! one message therefore cost a few scans of the member list in total, in any order.
+//! It tracks each user's furthest position over their devices, and the watermark: the lowest such
+//! position among the members. For the receipts of a message, the watermark excludes the sender.
+//!
+//! This state is derived from members and cursors and maintained incrementally. Each watermark
+//! tracks the two members who are furthest behind. A confirmation can change the watermark only if
+//! it comes from one of these two. That member is then replaced by the next member who is at the
+//! same position. In whatever order the members confirm one message, all their confirmations
+//! together therefore cost only a few scans of the member list.
 //!
 //! A member counts as having confirmed everything sent before they joined, whether or not they can
 //! see it. A message's status therefore never regresses when a user joins.
@@ -58,7 +61,8 @@ pub struct ReceiptWatermarks {
     pub(super) delivered: LowestTwo,
     pub(super) read: LowestTwo,
     pub(super) last_seq: Seq,
-    /// No watermark is below the imported messages.
+    /// The last imported seq. Imported messages count as delivered and read, so no watermark is
+    /// lower than this.
     pub(super) imported: Seq,
     pub(super) unreadable: Arc<UnreadableByMember>,
 }
@@ -71,8 +75,10 @@ impl ReceiptWatermarks {
     }
 
     /// Returns the seq up to which all members other than `except` have publicly read everything,
-    /// or the last seq if there are no other members. The [unreadable](Self::unreadable) messages
-    /// are exceptions.
+    /// or the last seq if there are no other members.
+    ///
+    /// The [unreadable](Self::unreadable) messages do not count as read, even if they are below
+    /// this seq.
     pub fn read(&self, except: &UserId) -> Seq {
         self.watermark(self.read.min_excluding(except))
     }
@@ -100,21 +106,26 @@ impl ReceiptWatermarks {
         self.unreadable.get(user).is_some_and(|member| member.ranges.contains(seq))
     }
 
-    /// Returns the delivered and read watermarks with no member excluded. They equal
-    /// [`ReceiptWatermarks::delivered`] and [`ReceiptWatermarks::read`] for all but the members who are
-    /// [furthest behind](ReceiptWatermarks::furthest_behind).
+    /// Returns the delivered and read watermarks with no member excluded.
+    ///
+    /// [`ReceiptWatermarks::delivered`] and [`ReceiptWatermarks::read`] return the same values,
+    /// unless the member that they exclude is [furthest
+    /// behind](ReceiptWatermarks::furthest_behind).
     pub fn overall(&self) -> (Seq, Seq) {
         let watermark = |two: &LowestTwo| self.watermark(two.lowest.as_ref().map(|(seq, _)| *seq));
         (watermark(&self.delivered), watermark(&self.read))
     }
 
-    /// Returns the watermark for the `lowest` position of the members who count, if there are any.
+    /// Returns the watermark, given the `lowest` position among the members who are considered.
+    /// `lowest` is `None` if there are no such members.
     fn watermark(&self, lowest: Option<Seq>) -> Seq {
         lowest.unwrap_or(self.last_seq).max(self.imported).min(self.last_seq)
     }
 
     /// Returns the member furthest behind in delivery and the one furthest behind in reading, which
-    /// may be the same user. Only their watermarks can be higher than the [overall
+    /// may be the same user.
+    ///
+    /// Only a watermark that excludes one of these members can be higher than the [overall
     /// ones](ReceiptWatermarks::overall).
     pub fn furthest_behind(&self) -> impl Iterator<Item = &UserId> {
         [&self.delivered.lowest, &self.read.lowest].into_iter().flatten().map(|(_, user)| user)
@@ -125,9 +136,10 @@ impl ReceiptWatermarks {
 /// member excluded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LowestTwo {
-    /// The lowest position, and the least id among the members there.
+    /// The lowest position, and the member at that position. If several members are at that
+    /// position, this is the one with the lowest id.
     pub lowest: Option<(Seq, UserId)>,
-    /// The next member by position and id.
+    /// The member who comes second when the members are sorted by position and then by id.
     pub second: Option<(Seq, UserId)>,
 }
 
@@ -164,9 +176,13 @@ impl LowestTwo {
         Self::from_positions(members.iter().map(|(user, member)| (position(user, member), user)))
     }
 
-    /// Updates the pair after one of the two has advanced. Every other member sorts after the old
-    /// `second` by position and id, so the first later id at the same position is the lowest of
-    /// them. Falls back to a full scan if there is none.
+    /// Updates the pair after one of its two members has advanced.
+    ///
+    /// Members are ordered by position and then by id, and every member outside the pair sorts
+    /// after the old `second`. This function looks for the first member who has a higher id than
+    /// `second` and is at its old position. That member must be the lowest outside the pair, and so
+    /// is the only candidate to enter it. If there is no such member, this falls back to a full
+    /// scan.
     fn update(
         &mut self,
         members: &BTreeMap<UserId, Member>,
@@ -193,7 +209,8 @@ pub(super) struct Progress {
     read: LowestTwo,
     /// The public unreadable ranges of every user who has any, including former members.
     unreadable_by_user: BTreeMap<UserId, UnreadableRanges>,
-    /// Those of the current members, which every [`ReceiptWatermarks`] shares.
+    /// The public unreadable ranges of the current members only. Every [`ReceiptWatermarks`] shares
+    /// this map.
     unreadable: Arc<UnreadableByMember>,
 }
 
@@ -241,7 +258,7 @@ impl Progress {
         self.recompute_watermarks(members);
     }
 
-    /// Replaces a user's public unreadable ranges, which are not empty.
+    /// Replaces a user's public unreadable ranges. The new ranges must not be empty.
     pub(super) fn unreadable_changed(
         &mut self,
         members: &BTreeMap<UserId, Member>,
@@ -359,7 +376,8 @@ mod tests {
 
     #[test]
     fn confirmations_in_id_order_cost_linear_time() {
-        // A sender who never confirms stays the lowest.
+        // `sender` is a member who never confirms, and who therefore stays at the lowest position
+        // throughout.
         for sender in [None, Some(0), Some(500), Some(999)] {
             let mut group = Group::new(1000);
             (0..1000).filter(|n| Some(*n) != sender).for_each(|member| group.advance(member, 1));

@@ -2,13 +2,14 @@
 //!
 //! Messages do not expire on their own, because replicas that read their own clocks would diverge.
 //! The leader proposes an expiry command, which is checked against the timestamp in the log.
-//! Expired messages are erased for all members, even if some devices never received them. Only what
-//! the answer to a retry needs remains, and one checkpoint of the hash chain.
+//! Expired messages are erased for all members, even if some devices never received them. All that
+//! remains is the data needed to answer a retry, and one checkpoint of the hash chain.
 //!
 //! In a direct conversation neither user may erase the other's history, so a message keeps the
-//! period that it was sent with. Expired messages are then not a prefix of the history. The head
-//! lists [`RetentionSpan`]s, whose messages the leader removes with ordinary deletions.
-//! The cluster's own period applies to every message, so it always expires a prefix.
+//! retention period that applied when it was sent. The expired messages therefore need not be a
+//! prefix of the history. Instead, the head lists [`RetentionSpan`]s, whose messages the leader
+//! removes with ordinary deletions. The cluster-wide retention period applies to every message, so
+//! it always expires a prefix.
 
 use std::sync::Arc;
 
@@ -71,9 +72,12 @@ impl ConversationHead {
         own.into_iter().chain(cluster_retention).min()
     }
 
-    /// Returns the latest period under which messages may still expire, even if it was turned off.
-    /// A deleted group has the shortest period until all its messages are erased, and a deleted
-    /// channel also until its member rows are.
+    /// Returns the most recent retention period under which messages may still expire, even if
+    /// retention has since been turned off.
+    ///
+    /// A deleted group reports the shortest possible period (one second) as long as it has messages
+    /// to erase. A deleted channel also reports that period as long as it has member rows to
+    /// delete.
     pub fn pending_retention(&self) -> Option<Retention> {
         if self.deleted {
             let has_rows = self.expired < self.last_seq || self.has_members_to_purge();
@@ -95,7 +99,8 @@ fn next_spans(head: &ConversationHead, retention: Option<Retention>) -> Vec<Rete
     spans
 }
 
-/// Removes the messages up to `up_to` from the span that contains it. Idempotent.
+/// Advances the start of the span that contains `up_to`, so that the span no longer includes the
+/// messages up to that seq. Idempotent.
 pub(super) fn mark_expired(head: &mut ConversationHead, up_to: Seq) -> ApplyResult {
     let mut result = outcome_only(Outcome::Accepted(head_info(head)));
     for span in &mut head.retention_spans {

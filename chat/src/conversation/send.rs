@@ -66,8 +66,10 @@ fn find_duplicate(
     prefetched: &PrefetchedRows,
 ) -> Option<CommitInfo> {
     let prior = prefetched.prior_send?;
-    // The first attempt lost its mentions of non-members. A mention that it lacks is therefore a
-    // difference only if that user is known to have been a member then.
+    // Mentions of non-members were dropped when the first attempt was stored, so a true retry may
+    // mention more users than the stored message does. Such an extra mention makes the bodies
+    // differ only if the mentioned user is known to have been a member when the first attempt was
+    // stored.
     let mut body = command.body.clone();
     body.mentions.retain(|user| {
         let member = conversation.and_then(|it| it.members.get(user));
@@ -93,7 +95,8 @@ fn check_send(
     if !planted::bug(planted::Bug::MembershipNotChecked) {
         conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
-    // The backend can leave a notice in a group that it has closed for the members.
+    // The backend can send a system message to a managed group even if it has forbidden the members
+    // to post.
     let is_notice = command.body.system && conversation.head.is_managed();
     if conversation.is_member(&command.sender)
         && !is_notice
@@ -160,7 +163,8 @@ fn check_order(last: OrderNumber, order: Option<OrderNumber>) -> Result<OrderNum
     match order {
         None => Ok(expected),
         Some(order) if order == expected => Ok(order),
-        // Orders start at 1, so 0 is invalid rather than reused.
+        // Order numbers start at 1, so 0 is refused as invalid instead of being reported as a
+        // reused number.
         Some(order) if order == OrderNumber(0) || order > expected => {
             Err(Outcome::Refused(Refusal::OutOfOrder { expected }))
         }
@@ -240,7 +244,10 @@ pub(super) fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Convers
 }
 
 /// Returns the outbox operations that add the conversation to both users' lists, or to one list for
-/// a conversation with oneself. `adder` names `one`, if the addition counts against the limit of `other`.
+/// a conversation with oneself.
+///
+/// Pass an `adder` that identifies the user `one` if adding the conversation to the list of `other`
+/// must count against the limit of `other`. Otherwise pass `None`.
 pub(super) fn add_to_list_ops(
     conversation: ConversationId,
     one: &UserId,
@@ -284,7 +291,8 @@ pub(super) fn accept(
         chain: conversation.head.chain,
         erased: None,
     };
-    // An imported message may mention a member of its time.
+    // An imported message keeps all its mentions, because it may mention someone who was a member
+    // when it was written.
     if message.seq > conversation.head.imported {
         message.body.mentions.retain(|user| conversation.is_member(user));
     }
@@ -349,8 +357,10 @@ fn advance_sender_state(conversation: &mut Conversation, message: &Message) {
     }
 }
 
-/// Ends the sender's passive state, and returns the members whose rows changed. A handshake does not
-/// count, because clients send those automatically.
+/// Clears the sender's `passive` flag, because they have now written a message, and returns the
+/// members whose rows changed.
+///
+/// A handshake does not clear the flag, because clients send handshakes automatically.
 fn activate_sender(conversation: &mut Conversation, message: &Message) -> BTreeSet<UserId> {
     match conversation.members.get_mut(&message.sender) {
         Some(member) if member.passive && message.body.handshake().is_none() => {

@@ -1,9 +1,12 @@
-//! Exceptions to a member's read position: the messages of an encrypted conversation that they
-//! confirmed without being able to decrypt them. These count as delivered and not as unread, but are
-//! never reported as read.
+//! Tracks the messages of an encrypted conversation that a member confirmed as read without being
+//! able to decrypt them.
 //!
-//! The ranges are kept per member, because a message's status ignores its sender. Other members see a
-//! range only once the member's public read position has passed it.
+//! These messages are exceptions to the member's read position. They count as delivered and do not
+//! count as unread, but they are never reported as read.
+//!
+//! The ranges are kept per member, because the sender's own ranges must be left out when a
+//! message's status is computed. Other members see a range only once the member's public read
+//! position has passed it.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +21,21 @@ use crate::unreadable::UnreadableRanges;
 /// The messages that one user has confirmed as unreadable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserUnreadable {
-    /// Those up to the user's public read position.
+    /// The unreadable messages up to the user's public read position.
     pub public: UnreadableRanges,
-    /// Those above it, from hidden reads. Kept apart, so that merging ranges cannot reveal them.
+    /// The unreadable messages after the public read position. They come from hidden reads, which
+    /// send no read receipt.
+    ///
+    /// They are stored apart from `public`, so that merging ranges cannot reveal them to other
+    /// members.
     pub hidden: UnreadableRanges,
 }
 
 /// What the other members see of one member's unreadable messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberUnreadable {
-    /// See [`Member::joined_at`]. The status of the messages up to it does not depend on the member.
+    /// See [`Member::joined_at`]. This member does not affect the status of the messages up to this
+    /// seq.
     pub joined_at: Seq,
     /// The member's [`UserUnreadable::public`]; not empty.
     pub ranges: UnreadableRanges,
@@ -36,7 +44,8 @@ pub struct MemberUnreadable {
 /// The current members who have unreadable messages.
 pub type UnreadableByMember = BTreeMap<UserId, MemberUnreadable>;
 
-/// Selects the current `members` from the public ranges of all `users`.
+/// Returns the public unreadable ranges of the current `members`, selected from those of all
+/// `users`.
 pub(super) fn by_member(
     users: &BTreeMap<UserId, UnreadableRanges>,
     members: &BTreeMap<UserId, Member>,
@@ -48,11 +57,11 @@ pub(super) fn by_member(
     users.iter().filter_map(entry).collect()
 }
 
-/// Records the `confirmed` ranges of a confirmation up to `seq`, before it moves the user's progress.
-/// Returns whether the user's ranges changed.
+/// Records the ranges, `confirmed`, that a confirmation up to `seq` reports as unreadable. Returns
+/// whether the user's ranges changed.
 ///
-/// Messages that the user has read already stay read, and an unencrypted conversation has no
-/// unreadable messages.
+/// Call this before the confirmation advances the user's progress. Messages that the user has read
+/// already stay read, and an unencrypted conversation has no unreadable messages.
 pub(super) fn record(
     conversation: &mut Conversation,
     user: &UserId,

@@ -1,10 +1,13 @@
-//! Counts the bytes that each user stores in a conversation, for their storage quota (decision 0065).
+//! Counts the bytes that each user stores in a conversation, for their storage quota (decision
+//! 0065).
 //!
 //! The count is exact. It is reported to the user's shard through the outbox, but only once it has
-//! changed by at least [`USAGE_STEP_BYTES_MIN`], so most messages cause no report. A message writes
-//! no extra row either: it saves the count in its device's [`SenderState`](super::SenderState), which is
-//! rewritten anyway. Every other command saves it in the user's usage row. Loading takes the newest
-//! copy.
+//! changed by at least [`USAGE_STEP_BYTES_MIN`], so most messages cause no report.
+//!
+//! Sending a message does not write an extra row for the count either. The count is saved in the
+//! sending device's [`SenderState`](super::SenderState), which a send rewrites anyway. Every other
+//! command saves the count in the user's usage row. The count can therefore have several stored
+//! copies, and the newest is used when the conversation is loaded.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +28,16 @@ use crate::slot::ConversationId;
 pub struct UsageReport {
     /// The bytes charged to the user.
     pub bytes: u64,
-    /// When `bytes` last changed. It serves as a version: it increases strictly and, unlike a
-    /// counter, does not repeat after a restore has rolled the conversation back.
+    /// When `bytes` last changed. This time serves as the version of the report, and increases
+    /// strictly.
+    ///
+    /// A counter would not work as a version: it could repeat a value after a restore from a backup
+    /// has rolled the conversation back.
     pub changed_at: Timestamp,
 }
 
-/// One user's storage usage in a conversation, and how much of it their shard knows of.
+/// One user's storage usage in a conversation, and how much of it has been reported to the user's
+/// shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The current byte count.
@@ -40,9 +47,11 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Returns whether the count has changed enough since the last report. The threshold for an
-    /// increase is a sixteenth of the reported bytes, within bounds. That for a decrease is always
-    /// the lower bound, so that a user who deletes can soon write again.
+    /// Returns whether the count has changed enough since the last report to be reported again.
+    ///
+    /// The threshold for an increase is a sixteenth of the reported bytes, clamped to a lower and
+    /// an upper bound. The threshold for a decrease is always the lower bound, so that a user who
+    /// deletes content can soon write again.
     fn is_report_due(&self) -> bool {
         match self.current.bytes.checked_sub(self.reported) {
             Some(up) => {
@@ -54,7 +63,8 @@ impl Usage {
 }
 
 impl Conversation {
-    /// Loads a stored copy of a user's usage, from a usage row or a sender state. The newest copy stays.
+    /// Loads a stored copy of a user's usage, from a usage row or a sender state. If several copies
+    /// are loaded, the newest is kept.
     pub fn load_usage(&mut self, user: &UserId, stored: Usage) {
         let newest = self.usage.get(user).map_or(Timestamp(0), |usage| usage.current.changed_at);
         if stored.current.changed_at > newest {
@@ -63,10 +73,12 @@ impl Conversation {
     }
 }
 
-/// Charges and refunds what an applied command stored and erased, and adds the resulting rows and
-/// reports to `applied`. `payer` is charged for new members, bans and custom data. An invitee pays
-/// for their own admission: otherwise they could use up the inviter's quota by joining and
-/// leaving.
+/// Charges users for the bytes that an applied command stored, refunds the bytes that it erased,
+/// and adds the resulting rows and reports to `applied`.
+///
+/// `payer` is charged for new members, bans and custom data. When a user joins by invitation, that
+/// user is the payer, not the inviter. Otherwise the invitee could use up the inviter's quota by
+/// joining and leaving repeatedly.
 pub(super) fn update_usage(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -99,7 +111,8 @@ pub(super) fn update_usage(
         sender_state.expect("a message has a sender state").usage = usage;
         return;
     }
-    // The sender state of a removed device may have held the newest copy.
+    // When a device is removed, its sender state may have held the newest copy of the usage. Write
+    // the user's usage row so that this copy is not lost.
     writes.usage.extend(writes.member_history.clone());
     let mut adjust_row = |user: &UserId, charge: u64, refund: u64| {
         if charge != refund && !conversation.head.is_backend(user) {
@@ -107,7 +120,8 @@ pub(super) fn update_usage(
             writes.usage.insert(user.clone());
         }
     };
-    // Nobody is charged for a managed group, which has no owner.
+    // The owner is charged for a new group. A managed group has no owner, so nobody is charged for
+    // it.
     if matches!(event, Some(Event::GroupCreated))
         && let Some((owner, _)) =
             conversation.members.iter().find(|(_, member)| member.role == super::Role::Owner)
@@ -134,8 +148,10 @@ pub(super) fn update_usage(
     }
 }
 
-/// The bytes that a command adds to a group without recording a change: members of a channel, the
-/// ban of a user who was never a member, the growth of the custom data, and an avatar.
+/// Returns the bytes that a command adds to a group without recording a change.
+///
+/// These are the rows of new channel members, the row that bans a user who was never a member, the
+/// growth of the custom data, and an avatar.
 fn added_bytes(prefetched: &PrefetchedRows, applied: &ApplyResult) -> u64 {
     let is_new = |user: &&UserId| !prefetched.departures.contains_key(*user);
     let rows = match &applied.event {
@@ -158,7 +174,10 @@ fn erasable_bytes(stored: &MessageWithPatch) -> u64 {
     content_bytes(&stored.message.body) + stored.patch.edit_bytes
 }
 
-/// A deletion is free: there is at most one per message, and it must never raise the usage.
+/// Returns the bytes to charge for a change.
+///
+/// A deletion costs nothing, because deleting must never raise a user's usage. There is at most one
+/// deletion per message, so these free rows are bounded.
 fn change_bytes(written: &ChangeWriteSet) -> u64 {
     match &written.change.kind {
         ChangeKind::Deleted { .. } => 0,

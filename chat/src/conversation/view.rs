@@ -1,8 +1,10 @@
-//! What a reader needs of a conversation to report receipts, without the rows of all its members.
+//! Provides a view of a conversation from which a reader can report receipts without loading the
+//! rows of all members.
 //!
-//! A [`ReceiptSummary`] is a pure function of the members and their cursors, and no message changes
-//! it. A large group stores it in a row of its own, and each member's progress in the member's row,
-//! so that a [`ConversationView`] costs a few point reads (decision 0043).
+//! A [`ReceiptSummary`] is a pure function of the members and their cursors, so sending a message
+//! does not change it. A large group stores the summary in a separate row, and each member's
+//! progress in the member's row, so that a [`ConversationView`] costs a few point reads (decision
+//! 0043).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use crate::number::Seq;
 /// and a confirmation writes only its cursor.
 pub const MEMBERS_WITHOUT_SUMMARY_MAX: usize = 16;
 
-/// The number of members at each seq, in ascending order of seq.
+/// A histogram of the members' positions: pairs of a seq and the number of members at that seq, in
+/// ascending order of seq.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeqHistogram(pub Vec<(Seq, u64)>);
 
@@ -37,31 +40,34 @@ impl SeqHistogram {
 /// How far the members of a conversation have received and read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiptSummary {
-    /// For each member, the seq after which they may see messages: the last seq when they joined,
-    /// or 0 if the whole history is visible.
+    /// A histogram of the seq after which each member may see messages. For one member, that is the
+    /// last seq when they joined, or 0 if the whole history is visible.
     pub visible_after: SeqHistogram,
-    /// Each member's delivered position, but at least their entry in `visible_after`.
+    /// A histogram of the members' delivered positions. A position below the member's value in
+    /// `visible_after` is raised to that value.
     pub delivered: SeqHistogram,
-    /// Each member's public read position, but at least their entry in `visible_after`.
+    /// A histogram of the members' public read positions. A position below the member's value in
+    /// `visible_after` is raised to that value.
     pub read: SeqHistogram,
     /// The members who are furthest behind in delivery.
     pub delivered_watermark: LowestTwo,
     /// The members who are furthest behind in reading.
     pub read_watermark: LowestTwo,
-    /// The messages below members' public read positions that they could not decrypt.
+    /// For each member, the messages up to their public read position that they could not decrypt.
     pub unreadable: Arc<UnreadableByMember>,
 }
 
 /// A conversation's head and receipts, and the membership and progress of some users.
 ///
-/// A user for whom the view was not read counts as a non-member.
+/// A view is read for a given set of users. It treats any other user as a non-member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationView {
     /// The conversation's head.
     pub head: ConversationHead,
     /// The receipts of all members.
     pub receipts: ReceiptSummary,
-    /// The members among the users for whom the view was read.
+    /// The membership and progress of each user for whom the view was read, if that user is a
+    /// member.
     pub members: BTreeMap<UserId, (Member, UserProgress)>,
 }
 
@@ -78,7 +84,8 @@ impl Conversation {
         }
         let [mut visible_after, mut delivered, mut read] =
             [(); 3].map(|()| Vec::with_capacity(self.members.len()));
-        // Both maps are sorted by user, so a merge replaces one lookup per member.
+        // Both maps are sorted by user, so iterating over them together avoids one lookup per
+        // member.
         let mut users = self.progress.users().iter().peekable();
         for (user, member) in &self.members {
             while users.next_if(|(other, _)| *other < user).is_some() {}
@@ -111,8 +118,10 @@ impl Conversation {
 }
 
 impl ConversationView {
-    /// Builds the view of a channel from its head and from member `rows` that were read after it.
-    /// What the rows say about later messages than the head's is ignored.
+    /// Builds the view of a channel from its head and from member `rows`.
+    ///
+    /// The rows were read after the head, so they may be newer. Anything in them that refers to
+    /// messages after the head's last seq is ignored.
     pub fn of_channel(
         head: ConversationHead,
         rows: impl IntoIterator<Item = (UserId, ChannelMember)>,
@@ -161,8 +170,8 @@ impl ConversationView {
         progress.map(|it| it.at_least(self.head.imported)).unwrap_or_default()
     }
 
-    /// Returns the seq after which messages are news to `user`: they may see them, and were a member
-    /// when they were sent. Returns `None` for a non-member.
+    /// Returns the seq after which messages count as new for `user`: the user may see them, and was
+    /// a member when they were sent. Returns `None` for a non-member.
     pub fn news_after(&self, user: &UserId) -> Option<Seq> {
         let (member, _) = self.members.get(user)?;
         let known = member.joined_at.max(member.cleared.unwrap_or_default());
@@ -208,13 +217,17 @@ impl ConversationView {
     }
 
     /// Returns how many members other than `except` have received message `seq`, and how many have
-    /// publicly read it. They are those of [`Conversation::delivered_to`] and
-    /// [`Conversation::read_by`].
+    /// publicly read it.
+    ///
+    /// These are the members that [`Conversation::delivered_to`] and [`Conversation::read_by`]
+    /// return.
     pub fn receipt_counts(&self, seq: Seq, except: &UserId) -> (u64, u64) {
         if seq <= self.head.expired {
             return (0, 0);
         }
-        // Members who may not see the message are at or above it in every histogram.
+        // Members who joined too late to see the message are at or above `seq` in every histogram,
+        // so they look as if they had received and read it. They must be subtracted from each
+        // count.
         let joined_later = self.receipts.visible_after.count_at_or_above(seq);
         let is_visible = self
             .members

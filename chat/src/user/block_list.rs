@@ -6,16 +6,18 @@ use crate::limits::BLOCKS_MAX;
 use crate::number::Timestamp;
 use crate::outcome::Refusal;
 
-/// Maximum number of entries. Proposers enforce [`BLOCKS_MAX`] beforehand; the rest is for
-/// concurrent blocks and for lifted ones.
+/// Maximum number of entries. Proposers check [`BLOCKS_MAX`] before proposing a block. The extra
+/// capacity is for concurrent blocks, and for the entries of blocks that were lifted.
 const ENTRIES_MAX: usize = 2 * BLOCKS_MAX;
 
-/// An entry of a user's block list: a copy of their side of [`Blocks`](crate::Blocks).
+/// An entry of a user's block list. It is a copy of this user's flag in the
+/// [`Blocks`](crate::Blocks) that are stored with the direct conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockListEntry {
-    /// `false` for a lifted block, which is kept so that a delayed update cannot list it again.
+    /// `false` if the block was lifted. The entry is kept in that case, so that a delayed, older
+    /// update cannot mark the user as blocked again.
     pub blocked: bool,
-    /// The version; the greater one wins.
+    /// The entry's version. Of two updates to an entry, the one with the later time wins.
     pub changed_at: Timestamp,
 }
 

@@ -1,5 +1,5 @@
-//! Deletes an account, and tracks the work that a deletion or the end of a session leaves in other
-//! shards (decision 0064).
+//! Deletes an account, and tracks the cleanup that must still be done in other shards after an
+//! account is deleted or a session ends (decision 0064).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,13 @@ use crate::outcome::Refusal;
 /// The work that remains to be done in a user's conversations and uploads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cleanup {
-    /// The devices whose sessions have ended and whose rows may remain, with the time of the end.
+    /// The devices whose sessions have ended, but which may still have rows in the user's
+    /// conversations. Each maps to the time at which its session ended.
     pub ended: BTreeMap<DeviceId, Timestamp>,
-    /// How many times a pass was requested, for the deleted user or for a discarded key backup.
+    /// How many times a pass of the cleanup worker has been requested, because the user was deleted
+    /// or a key backup was discarded.
     pub requested: u64,
-    /// The value of `requested` at the start of the last complete pass.
+    /// The value that `requested` had when the last completed pass started.
     pub finished: u64,
     /// Whether the deleted user's messages, reactions and sent files are erased too.
     pub erase: bool,
@@ -34,7 +36,8 @@ impl Cleanup {
     }
 }
 
-/// Records the devices whose rows a command removed, however it ended their sessions.
+/// Adds every device that a command removed to the cleanup's list of ended devices. The devices are
+/// found in `writes`, so this works for every command that can end a session.
 pub(super) fn record_ended(user: &mut User, at: Timestamp, writes: &mut UserWriteSet) {
     if user.state == AccountState::Deleted {
         return;
@@ -57,7 +60,8 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     let ended: BTreeSet<DeviceId> = std::mem::take(&mut user.devices).into_keys().collect();
     let push = push::remove_all(user);
     user.state = AccountState::Deleted;
-    // The count continues, so that a pass that started earlier does not finish this request.
+    // The counter is incremented, not reset, so that a pass that started earlier cannot mark this
+    // request as finished.
     user.cleanup.requested += 1;
     user.cleanup.erase = erase;
     user.cleanup.ended.clear();
@@ -97,7 +101,8 @@ pub(super) fn apply_to_deleted(
     match command {
         UserCommand::Delete { erase } if user.cleanup.erase || !erase => return no_op(at),
         UserCommand::Delete { .. } => user.cleanup.erase = true,
-        // A conversation admitted the user, or their imported messages, while they were being deleted.
+        // While the user was being deleted, a conversation added them as a member or imported their
+        // messages. That conversation needs cleaning up too, so another pass is requested below.
         UserCommand::AddToList { .. } | UserCommand::RecordParticipation { .. } => {}
         UserCommand::RemoveFromList { conversation, left } => {
             return conversation_list::remove(user, at, *conversation, *left);
@@ -133,7 +138,8 @@ pub(super) fn apply_to_deleted(
     accepted(at, None, cleanup_changed())
 }
 
-/// Records a complete pass: it covered `requested`, and the devices that ended up to `ended_up_to`.
+/// Records that the cleanup worker has completed a pass. The pass handled the requests up to number
+/// `requested`, and the devices whose sessions had ended by `ended_up_to`.
 pub(super) fn finish(
     user: &mut User,
     at: Timestamp,

@@ -1,12 +1,14 @@
-//! A user's conversation list. `docs/design/inbox.md` follows one through a day.
+//! Maintains a user's conversation list. `docs/design/inbox.md` explains it by following one list
+//! through a day.
 //!
 //! An entry is *live* or *dormant*. A request looks up each live entry's conversation in that
-//! conversation's shard, so a message need not write anything here. Once a list has many live entries,
-//! the idle ones are given an [`EntrySummary`] and become dormant, and requests use the summary instead.
-//! The next change of such a conversation *wakes* the entry, which makes it live again.
+//! conversation's shard, so sending a message need not write anything to the list. Once a list has
+//! many live entries, the idle ones are given an [`EntrySummary`] and become dormant, and requests
+//! use the summary instead. The next change of such a conversation *wakes* the entry, which makes
+//! it live again.
 //!
-//! The list has no size limit, so it is never loaded whole. The caller prefetches the entries that a
-//! command [names](super::UserCommand::list_entries_to_prefetch) into [`User::conversations`].
+//! The list has no size limit, so it is never loaded whole. The caller prefetches the entries that
+//! a command [names](super::UserCommand::list_entries_to_prefetch) into [`User::conversations`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,8 +32,10 @@ const FREQUENT_ADDERS_MAX: usize = 8;
 
 /// Counts the changes of one user's list.
 ///
-/// It stays 0 until the first command that version 0.1 did not have, so that replicas agree however
-/// much of the old log each of them replays.
+/// The counter stays at 0 until the list gets its first command of a kind that Synod 0.1 did not
+/// have. Replicas may differ in how much of the log they applied while running Synod 0.1, which had
+/// no counter. Because those old commands do not start the counter, the replicas still agree on its
+/// value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListVersion(pub u64);
 
@@ -42,23 +46,28 @@ pub struct WakeId(pub u64);
 /// What is stored about a user's list as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListHead {
-    /// The version of the last change or sign-in.
+    /// The list's current version. It advances when the list changes or a device signs in.
     pub version: ListVersion,
-    /// The sum over the summaries of what their entries' [levels count](NotificationLevel::counted).
+    /// The total of the unread counts in the entries' summaries. Each entry contributes what its
+    /// [notification level counts](NotificationLevel::counted).
     pub unread: UnreadTotal,
-    /// The devices that have confirmed a change in a conversation that was then summarised.
+    /// The devices that had confirmed at least one change in some conversation when that
+    /// conversation's summary was stored.
     pub confirms_changes: BTreeSet<DeviceId>,
-    /// What other users have added lately.
+    /// How many conversations other users have recently added to this list.
     pub unsolicited: UnsolicitedCount,
-    /// How many of those groups were added by each of the users who added the most. To stay small, it
-    /// has eight counters: a ninth adder takes one from each, as in the Misra-Gries algorithm. A count
-    /// can therefore be too low by a ninth of the total.
+    /// For the users who added the most of the groups counted in `unsolicited`, how many groups
+    /// each of them added.
+    ///
+    /// To stay small, the map has at most eight counters. When a ninth adder appears, every counter
+    /// is decremented, as in the Misra-Gries algorithm. A count can therefore be too low by up to a
+    /// ninth of the total.
     #[serde(default)]
     pub frequent_adders: BTreeMap<UserHash, u64>,
 }
 
-/// The user who has added another to a group, or has started a direct conversation with them, without
-/// being asked to.
+/// Identifies a user who added someone to a group, or started a direct conversation with someone,
+/// without that person asking for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adder {
     /// Who it was.
@@ -74,13 +83,13 @@ impl Adder {
     }
 }
 
-/// Which messages of a conversation cause push notifications and count in the user's badge. The levels
-/// are ordered from the quietest.
+/// Which messages of a conversation cause push notifications and count in the user's badge. The
+/// levels are ordered from fewest to most notifications.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotificationLevel {
     /// No message: the conversation is muted.
     None,
-    /// Those that mention the user, by name or with all members.
+    /// Only messages that mention the user, either by name or by mentioning all members.
     Mentions,
     /// Every message.
     #[default]
@@ -88,7 +97,8 @@ pub enum NotificationLevel {
 }
 
 impl NotificationLevel {
-    /// Reads the two flags in which rows, commands and frames store a level. Version 0.2 had only `muted`.
+    /// Converts the two flags that represent a level in rows, commands and frames. There are two
+    /// flags because version 0.2 had only `muted`.
     pub fn from_flags(muted: bool, mentions_only: bool) -> Self {
         match (muted, mentions_only) {
             (true, _) => Self::None,
@@ -97,8 +107,8 @@ impl NotificationLevel {
         }
     }
 
-    /// Returns what a conversation adds to the badge, if it has `unread` messages and `mentions` of them
-    /// mention the user.
+    /// Returns how much a conversation adds to the user's badge at this level. The conversation has
+    /// `unread` messages, of which `mentions` mention the user.
     pub fn counted(self, unread: Unread, mentions: u64) -> Unread {
         match self {
             Self::None => Unread::default(),
@@ -115,7 +125,7 @@ impl NotificationLevel {
 pub struct UnreadTotal {
     /// The unread messages.
     pub messages: u64,
-    /// The conversations that have any, or are marked as unread.
+    /// The number of conversations that have unread messages or are marked as unread.
     pub conversations: u64,
     /// The conversations whose count is [capped](Unread::is_capped).
     pub capped: u64,
@@ -129,7 +139,7 @@ impl UnreadTotal {
         self.capped += u64::from(unread.is_capped);
     }
 
-    /// Takes out a count that was added.
+    /// Subtracts the count of one conversation, which must have been added before.
     pub fn remove(&mut self, unread: Unread) {
         self.messages = self.messages.saturating_sub(unread.count);
         self.conversations = self.conversations.saturating_sub(u64::from(unread.is_shown()));
@@ -167,39 +177,47 @@ pub struct ConversationListEntry {
     pub at: Timestamp,
     /// The change that added the user to the conversation; 0 if there was none or it is unknown.
     pub joined: ChangeNumber,
-    /// For a group or a channel, the other user who added the user to it, if one is known to have.
+    /// For a group or a channel: the other user who added this user to it, if that is known.
     #[serde(default)]
     pub adder: Option<Adder>,
     /// Whether the conversation's messages cause no push notifications.
     pub muted: bool,
-    /// Whether only those that mention the user do. Never set together with `muted`.
+    /// Whether only messages that mention the user cause push notifications. Never set together
+    /// with `muted`.
     #[serde(default)]
     pub mentions_only: bool,
     /// Whether the user keeps it at the top of their list.
     pub pinned: bool,
-    /// Whether the user has put it out of sight.
+    /// Whether the user has archived the conversation.
     pub archived: bool,
     /// The list's version at the entry's last change.
     pub version: ListVersion,
-    /// The conversation as it was when the entry last became dormant. A channel's entry never does.
+    /// A summary of the conversation from when the entry last became dormant. A channel's entry
+    /// never becomes dormant.
     pub summary: Option<EntrySummary>,
-    /// The group's tags at that time. Each has an index of its own.
+    /// The group's tags when the summary was made. Each tag has its own index.
     #[serde(default)]
     pub tags: BTreeSet<Tag>,
-    /// Whether the conversation has changed since then. The summary is kept, because it says where
-    /// the devices start that have signed in meanwhile.
+    /// Whether the conversation has changed since the summary was made.
+    ///
+    /// The outdated summary is kept, because it determines the starting point of the devices that
+    /// have signed in since it was made.
     #[serde(default)]
     pub is_woken: bool,
-    /// The last change that has woken the entry.
+    /// Identifies the last change of the conversation that woke the entry, so that a repeated wake
+    /// for the same change is ignored.
     #[serde(default)]
     pub last_wake: WakeId,
-    /// The devices that had not confirmed everything as of the summary.
+    /// The devices that had not confirmed all messages and changes when the summary was made.
     pub behind: BTreeSet<DeviceId>,
-    /// For each current device that signed in before the entry last changed: the sequence number after
-    /// which it receives messages. The key is its [`Device::list_version`]. Each change of the entry fills
-    /// this from the summary that it is about to replace.
+    /// The starting point of each current device that signed in before the entry last changed. The
+    /// key is the device's [`Device::list_version`].
+    ///
+    /// A device receives the messages after its starting point. The starting point is derived from
+    /// the summary that the entry had when the device signed in. A change of the entry may replace
+    /// that summary, so each change first saves the starting points here.
     pub device_starts: BTreeMap<ListVersion, Seq>,
-    /// No push registration needs a notification of a message up to this one.
+    /// Messages up to this seq need no further notification on any push registration.
     pub notified: Seq,
 }
 
@@ -259,7 +277,7 @@ impl ConversationListEntry {
         }
     }
 
-    /// Returns the tags whose indexes have the entry.
+    /// Returns the tags under which the entry is indexed.
     pub fn indexed_tags(&self) -> impl Iterator<Item = &Tag> {
         self.tags.iter().filter(|_| self.summary.is_some_and(|summary| !summary.is_unlisted))
     }
@@ -296,9 +314,11 @@ impl ConversationListEntry {
     }
 }
 
-/// Returns the time by which a list sorts a conversation: that of its last message, `last_at`. But a
-/// group that the user [has just joined](crate::ConversationView::has_just_joined) is news to them however
-/// old that message is, so it goes by the time at which its entry was added.
+/// Returns the time by which a list sorts a conversation. This is normally `last_at`, the time of
+/// the last message.
+///
+/// A group that the user [has just joined](crate::ConversationView::has_just_joined) is new to them
+/// even if its last message is old, so it is sorted by the time at which its entry was added.
 pub fn last_activity(last_at: Timestamp, has_just_joined: bool, added_at: Timestamp) -> Timestamp {
     if has_just_joined { last_at.max(added_at) } else { last_at }
 }
@@ -307,8 +327,8 @@ pub fn last_activity(last_at: Timestamp, has_just_joined: bool, added_at: Timest
 /// Its number is part of a storage key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListIndex {
-    /// The [live](ConversationListEntry::is_live) ones. The other indexes go by the summary, so they
-    /// lack an entry that has none, and may be out of date for a woken one.
+    /// The [live](ConversationListEntry::is_live) entries. The other indexes are based on the
+    /// summary, so they omit entries without a summary, and may be out of date for a woken entry.
     Live = 0,
     /// Those that are not archived.
     Unarchived = 1,
@@ -341,20 +361,27 @@ impl ListIndex {
     ];
 }
 
-/// What a dormant entry keeps of its conversation.
+/// The summary of a conversation that is stored in its dormant list entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntrySummary {
-    /// Orders the summaries of version 0.2: a later one has a higher number. 0 in all others.
+    /// Orders the summaries that version 0.2 wrote: a later summary has a higher number. It is 0 in
+    /// all other summaries.
     pub round: u64,
-    /// [`Conversation::position_sum`](crate::Conversation::position_sum). A restore compares it.
+    /// The value of [`Conversation::position_sum`](crate::Conversation::position_sum) when the
+    /// summary was made.
+    ///
+    /// After a restore, it is compared with the conversation's current sum to check that the
+    /// summary is still accurate.
     pub position_sum: u64,
     /// When the last message was accepted, or the conversation created.
     pub last_at: Timestamp,
     /// The seq of the last message.
     pub last_seq: Seq,
-    /// How far some device has received it; `last_seq` if only the user's own messages follow.
+    /// The highest seq that any of the user's devices has received; `last_seq` if all later
+    /// messages are the user's own.
     pub delivered: Seq,
-    /// The newest unread message, unless a device has received it in the foreground; else 0.
+    /// The seq of the newest unread message. It is 0 if there is no unread message, or if a device
+    /// has received that message while in the foreground.
     pub unseen: Seq,
     /// The user's unread messages.
     pub unread: Unread,
@@ -366,17 +393,25 @@ pub struct EntrySummary {
     /// See [`ConversationView::has_just_joined`](crate::ConversationView::has_just_joined).
     #[serde(default)]
     pub has_just_joined: bool,
-    /// Whether pages leave the entry out: it is a [managed group without messages](crate::ConversationHead::is_unlisted),
-    /// or nobody has written since the user [deleted the history](crate::Member::cleared).
+    /// Whether the entry is omitted from the pages of the list.
+    ///
+    /// There are two such cases: a [managed group without
+    /// messages](crate::ConversationHead::is_unlisted), and a conversation in which nobody has
+    /// written since the user [deleted the history](crate::Member::cleared).
     #[serde(default)]
     pub is_unlisted: bool,
 }
 
-/// A new summary, with what the list needs to tell which devices are behind.
+/// A new summary for a list entry, together with the data needed to work out which of the user's
+/// devices are missing messages or changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SummaryUpdate {
-    /// The entry's version from before the conversation was told to wake it. If the version has
-    /// changed, a wake may have overtaken this summary. `None` in the commands of version 0.2.
+    /// The version of the list entry, read before the conversation was asked to wake the entry on
+    /// its next change. `None` in commands from version 0.2.
+    ///
+    /// If the entry has a different version when this update is applied, the conversation may
+    /// already have changed and woken the entry. The summary may then be out of date, so it is
+    /// refused.
     pub entry_version: Option<ListVersion>,
     /// The summary to store.
     pub summary: EntrySummary,
@@ -385,7 +420,7 @@ pub struct SummaryUpdate {
     pub tags: BTreeSet<Tag>,
     /// The change that added the user; 0 for an initial member.
     pub joined: ChangeNumber,
-    /// The messages up to this seq are sent to no device: they are imported, expired or hidden.
+    /// No device is sent the messages up to this seq, because they are imported, expired or hidden.
     pub skipped: Seq,
     /// The conversation's last change.
     pub last_change: ChangeNumber,
@@ -396,25 +431,29 @@ pub struct SummaryUpdate {
 }
 
 impl SummaryUpdate {
-    /// Returns whether a connection of `device`, which starts after `start`, may be sent anything.
+    /// Returns whether there may be messages or changes to send to `device` when it connects. The
+    /// device's starting point is after seq `start`.
     fn is_behind(&self, device: DeviceId, start: Seq) -> bool {
         let (delivered, confirmed_change) = self.cursors.get(&device).copied().unwrap_or_default();
         let start = if Device::is_deferred_start(start) { Seq(0) } else { start };
         let lacks_messages = delivered.max(start).max(self.skipped) < self.summary.last_seq;
-        // A device that has confirmed no change skips those from before its start.
+        // A device that has never confirmed a change is not sent the changes that were made before
+        // its starting point.
         let skips_changes = confirmed_change == ChangeNumber(0) && self.last_change_after < start;
         let lacks_changes = confirmed_change.next().max(self.joined) <= self.last_change;
         lacks_messages || (lacks_changes && !skips_changes)
     }
 }
 
-/// Where a new device starts in the conversations that [`Device::start_seqs`] does not name.
+/// Determines a new device's starting point in the conversations that are not listed in
+/// [`Device::start_seqs`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListStart {
-    /// The user has no other session. The device starts where earlier ones stopped, not at the end.
+    /// Whether the user has no other session. If so, the device starts where the user's earlier
+    /// devices stopped receiving, not at the end of the conversation.
     pub is_only_device: bool,
-    /// The slots whose conversations could not be read at the sign-in. In those, the device starts
-    /// with the first message that is newer than the sign-in.
+    /// The slots whose conversations could not be read when the device signed in. In those
+    /// conversations, the device starts with the first message that was sent after the sign-in.
     pub deferred_slots: Vec<Range<u16>>,
 }
 
@@ -439,7 +478,8 @@ impl Device {
         entry.and_then(|entry| self.start_in_entry(entry)).unwrap_or_default()
     }
 
-    /// Returns the start that follows from the summary that `entry` had at the sign-in, if it had one.
+    /// Returns the device's starting point according to the summary that `entry` had when the
+    /// device signed in. Returns `None` if the entry had no summary then.
     fn start_in_entry(&self, entry: &ConversationListEntry) -> Option<Seq> {
         let start = self.list_start.as_ref()?;
         if entry.version > self.list_version {
@@ -475,7 +515,8 @@ pub struct EntryFlags {
 }
 
 impl ListHead {
-    /// Returns how many groups `adder` has added in the period that includes `now`, or somewhat fewer.
+    /// Returns how many groups `adder` has added in the period that includes `now`. The count is
+    /// approximate and may be somewhat too low.
     pub fn groups_added_by(&self, adder: &UserId, now: Timestamp) -> u64 {
         let count = self.frequent_adders.get(&UserHash::new(adder));
         count.filter(|_| now < self.unsolicited.until).copied().unwrap_or(0)
@@ -504,32 +545,37 @@ impl ListHead {
         }
     }
 
-    /// Stops counting the groups that `adder` has added against what others may add.
+    /// Subtracts the groups that `adder` has added from the count of unsolicited groups, so that
+    /// those groups no longer use up the limit that all adders share.
     pub(super) fn refund_additions_of(&mut self, adder: &UserId) {
         let count = self.frequent_adders.remove(&UserHash::new(adder)).unwrap_or(0);
         self.unsolicited.groups = self.unsolicited.groups.saturating_sub(count);
     }
 
-    /// Advances the version, starting the count if it is 0.
+    /// Increments the list's version and returns it. Unlike `advance_if_counting`, this also
+    /// increments a version of 0.
     pub(super) fn advance(&mut self) -> ListVersion {
         self.version.0 += 1;
         self.version
     }
 
-    /// Advances the version for a command that version 0.1 also had.
+    /// Increments the list's version, unless it is still 0. Used for the commands that already
+    /// existed in Synod 0.1, which must leave a version of 0 unchanged.
     fn advance_if_counting(&mut self) -> ListVersion {
         if self.version == ListVersion(0) { self.version } else { self.advance() }
     }
 }
 
-/// Applies `change` to an existing entry, as of the list's current version.
+/// Applies `change` to an existing entry, and sets the entry's version to the list's current
+/// version.
 fn update_entry(
     user: &mut User,
     id: ConversationId,
     change: impl FnOnce(&mut ConversationListEntry),
 ) -> &mut ConversationListEntry {
     let entry = user.conversations.get_mut(&id).expect("the caller checked that it exists");
-    // The devices that signed in since the last change rely on the old summary.
+    // Devices that signed in since the entry's last change derive their starting points from the
+    // entry's current summary. Save those starting points before `change` can replace the summary.
     let start = |device: &Device| Some((device.list_version, device.start_in_entry(entry)?));
     entry.device_starts = user.devices.values().filter_map(start).collect();
     entry.version = user.list.version;
@@ -623,7 +669,8 @@ pub(super) fn update_summary(
     update_entry(user, id, |entry| {
         entry.summary = Some(update.summary);
         entry.tags.clone_from(&update.tags);
-        // A summary of version 0.2 is not known to be newer than the last wake.
+        // A summary from version 0.2 may be older than the last wake, so it does not make a woken
+        // entry dormant.
         entry.is_woken &= update.entry_version.is_none();
         entry.joined = update.joined;
         entry.behind = behind;
@@ -633,8 +680,8 @@ pub(super) fn update_summary(
     accepted(at, event, writes)
 }
 
-/// Makes an entry live. One that is live already still gets a new version, which refuses a summary
-/// that is on its way.
+/// Makes an entry live. An entry that is already live still gets a new version, so that a summary
+/// that is in flight will be refused.
 pub(super) fn wake(
     user: &mut User,
     at: Timestamp,
@@ -645,7 +692,9 @@ pub(super) fn wake(
     let Some(entry) = entry.filter(|_| !planted::bug(planted::Bug::EntryNotWoken)) else {
         return no_op(at);
     };
-    // A device may have connected since the change, and have taken the summary for true.
+    // A device may have connected after the conversation changed but before this wake arrived. The
+    // outdated summary then decided what it was sent, so it may have missed messages or changes.
+    // The event announces that.
     let event = (!entry.is_live()).then_some(UserEvent::BacklogListed { conversation: id });
     user.list.advance();
     update_entry(user, id, |entry| {
@@ -675,7 +724,8 @@ pub(super) fn discard_summary(
     accepted(at, None, entry_changed(id))
 }
 
-/// Sets a conversation's notification level. Raising it counts the messages up to `last_seq` as notified.
+/// Sets a conversation's notification level. If the level is raised, the messages up to `last_seq`
+/// are marked as already notified, so that only newer ones cause notifications.
 pub(super) fn set_notifications(
     user: &mut User,
     at: Timestamp,
@@ -692,7 +742,8 @@ pub(super) fn set_notifications(
     let entry = update_entry(user, id, |entry| {
         entry.muted = level == NotificationLevel::None;
         entry.mentions_only = level == NotificationLevel::Mentions;
-        // The summary may be one of version 0.2, which lacks the number of mentions.
+        // The `Mentions` level needs the summary's count of mentions. The summary may have been
+        // written by version 0.2, which did not count them, so wake the entry.
         entry.is_woken |= entry.mentions_only && entry.summary.is_some();
     });
     let event = flags_changed(id, entry);

@@ -27,15 +27,18 @@ pub struct AccountUpdate {
 pub struct IssuerName {
     /// The normalised name; not empty.
     pub name: String,
-    /// When the token was issued. Orders the claims of tokens that are in use at the same time.
+    /// When the token was issued. If several tokens with different names are in use at the same
+    /// time, this decides which name is the newest.
     pub issued_at: Timestamp,
 }
 
 impl IssuerName {
-    /// Whether this claim changes an account with this display name and last applied claim.
+    /// Returns whether applying this claim would change the account. `display_name` is the
+    /// account's display name, and `applied` is the last claim that was applied to it.
     ///
-    /// A claim sets the display name if there is none, or if it replaces an older, different claim.
-    /// The first claim on an account that has a name is only recorded.
+    /// A claim sets the display name if the account has none, or if the claim replaces an older
+    /// claim with a different name. If the account already has a display name but no claim has been
+    /// applied yet, the claim is recorded without changing the name.
     pub fn is_news(&self, display_name: &str, applied: Option<&Self>) -> bool {
         display_name.is_empty()
             || applied.is_none_or(|old| old.name != self.name && old.issued_at <= self.issued_at)
@@ -51,8 +54,9 @@ pub(super) fn set_issuer_name(
         return no_op(at);
     }
     let sets_name = user.display_name.is_empty() || user.issuer_name.is_some();
-    // Tokens count whole seconds, so two with different names can tie. The later arrival wins by a
-    // millisecond, or the two would replace each other for as long as both are used.
+    // Token times are whole seconds, so two tokens with different names can have the same time. The
+    // claim that arrives later is recorded as one millisecond newer. Otherwise the two names would
+    // keep replacing each other for as long as both tokens are used.
     let after_old = user.issuer_name.as_ref().map_or(0, |old| old.issued_at.0.saturating_add(1));
     let issued_at = claim.issued_at.max(Timestamp(after_old));
     user.issuer_name = Some(IssuerName { name: claim.name.clone(), issued_at });
@@ -68,7 +72,7 @@ pub(super) fn create(
     fields: &AccountUpdate,
     name_taken: bool,
 ) -> UserApplyResult {
-    // No password matches an empty hash.
+    // Create the account with an empty password hash, which no password matches.
     let mut created = super::create(state, at, "", &AccountOrigin::Backend, name_taken);
     if let Some(user) = state {
         update(user, at, fields);

@@ -188,8 +188,11 @@ fn notify(
     accepted_with_number(at, None, last, writes)
 }
 
-/// Replaces the registrations' marks in a conversation by one in its list entry, once none of them
-/// needs a notification of what the entry's summary covers. So the marks do not grow with the list.
+/// Replaces the push marks (last-notified seqs) that the registrations have for a conversation with
+/// a single mark in its list entry.
+///
+/// This happens once no registration needs a notification for the messages that the entry's summary
+/// covers. Without it, each registration would keep one mark for every conversation in the list.
 pub(super) fn merge_marks(user: &mut User, id: ConversationId, writes: &mut PushWriteSet) {
     let Some(entry) = user.conversations.get_mut(&id) else { return };
     let Some(summary) = entry.summary else { return };
@@ -229,8 +232,8 @@ fn append(
     }
 }
 
-/// Advances `done` as a compare-and-set on `after`. If a replay has moved `done` meanwhile, the
-/// command is refused and the notifications are sent again.
+/// Advances `done` to `up_to`, but only if `done` still equals `after`. If a replay has moved
+/// `done` in the meantime, the command is refused and the notifications are sent again.
 fn mark_pushed(
     push: &mut PushRegistration,
     at: Timestamp,

@@ -38,7 +38,7 @@ pub(super) fn end_all_sessions(
     UserWriteSet { account: true, ..remove_devices(user, ended) }
 }
 
-/// Keeps the tokens that an issuer has made so far from opening any further session.
+/// Revokes all tokens that an issuer has made so far, so that they cannot open a new session.
 fn revoke_issued_tokens(user: &mut User, at: Timestamp) {
     user.signed_out_at = user.signed_out_at.max(at).max(user.undated_tokens.latest());
 }
@@ -52,8 +52,8 @@ fn remove_devices(user: &mut User, devices: BTreeSet<DeviceId>) -> UserWriteSet 
     UserWriteSet { account, devices, push, ..UserWriteSet::default() }
 }
 
-/// Removes the least recently seen device. One that appears to be connected is chosen only if all
-/// do. No other device's tokens are revoked.
+/// Removes the least recently seen device. A device that appears to be connected is chosen only if
+/// all devices appear to be. The tokens of the other devices are not revoked.
 fn evict_device(user: &mut User, at: Timestamp) -> UserWriteSet {
     let (&device, session) = user
         .devices
@@ -89,8 +89,10 @@ pub(super) fn admit_device(
     new: Device,
 ) -> UserApplyResult {
     let new = Device { tokens_revoked_at: user.signed_out_at, ..new };
-    // An eviction only makes room, so a token is accepted if it may be newer: one from the same
-    // second, or one without a time.
+    // An evicted device cannot return with a token that was issued before its eviction. But an
+    // eviction only frees a place under the device limit, and is not a sign-out, so doubtful cases
+    // are accepted: a token that was issued in the same second as the eviction, or that has no time
+    // of issue.
     let evicted_at = user.evicted_devices.get(&device);
     let predates_eviction =
         evicted_at.is_some_and(|evicted| (1..evicted.0 / 1000).contains(&(issued_at.0 / 1000)));
@@ -101,8 +103,9 @@ pub(super) fn admit_device(
     if is_stale { refused(Refusal::NoSuchDevice) } else { open_session(user, at, device, new) }
 }
 
-/// Opens a session. At the device limit it replaces another one; otherwise a user who lost their
-/// tokens could never sign in again.
+/// Opens a session. If the user is at the device limit, another session is evicted. If the sign-in
+/// were refused instead, a user who had lost the tokens of all their devices could never sign in
+/// again.
 pub(super) fn open_session(
     user: &mut User,
     at: Timestamp,

@@ -1,9 +1,9 @@
-//! Gives a time of issue to the tokens of an issuer that states none.
+//! Assigns a time of issue to issuer tokens that do not state one.
 //!
-//! A sign-out revokes the tokens that were issued before it, which it tells by their claim `iat`.
-//! Some providers leave that claim out. If such a token counted as old, its user could never sign in
-//! again; if it counted as new, signing out would revoke nothing. So the account remembers when each
-//! one was first presented, and that time stands in for `iat`.
+//! A sign-out revokes the tokens that were issued before it, as determined by their `iat` claim.
+//! Some providers leave that claim out. If such a token counted as old, its user could never sign
+//! in again; if it counted as new, signing out would revoke nothing. So the account remembers when
+//! each such token was first presented, and uses that time in place of `iat`.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,10 +26,14 @@ pub struct UndatedToken {
 /// The undated tokens that were presented for one account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndatedTokens {
-    /// The tokens that expire last, each with the time at which it was first presented.
+    /// The remembered tokens, each with the time at which it was first presented. When the list is
+    /// full, the tokens that expire last are kept.
     pub first_seen: Vec<(UndatedToken, Timestamp)>,
-    /// The latest expiry among the tokens that were dropped to make room; 0 if none was. An unknown
-    /// token that expires by then may be one of them, so it counts as older than every sign-out.
+    /// The latest expiry time among the tokens that were dropped from `first_seen` because it was
+    /// full; 0 if no token was dropped.
+    ///
+    /// An unknown token that expires at or before this time may be one of the dropped tokens, so it
+    /// counts as older than every sign-out.
     pub dropped_up_to: Timestamp,
 }
 
@@ -41,7 +45,7 @@ impl UndatedTokens {
         known.map(|(_, at)| *at).or(may_be_dropped.then_some(Timestamp(0)))
     }
 
-    /// Returns the latest time that any token was given; 0 if there is none.
+    /// Returns the latest time of issue that was assigned to any token; 0 if there is none.
     pub(super) fn latest(&self) -> Timestamp {
         self.first_seen.iter().map(|(_, at)| *at).max().unwrap_or_default()
     }
@@ -56,12 +60,15 @@ impl UndatedTokens {
     }
 }
 
-/// Records `token` unless it is known. Either way, [`CommitInfo::at`] is its time of issue.
+/// Records when `token` was first presented, unless the token is already known. In both cases, the
+/// outcome's [`CommitInfo::at`] is the token's assigned time of issue.
 pub(super) fn record(user: &mut User, at: Timestamp, token: UndatedToken) -> UserApplyResult {
     if let Some(at) = user.undated_tokens.issued_at(token) {
         return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
     }
-    // It comes after the last sign-out in the log, whatever the leaders' clocks say.
+    // This command comes after the last sign-out in the log, so the token must count as newer than
+    // that sign-out. Enforce this, because the two commands may have been timestamped by different
+    // leaders whose clocks disagree.
     let at = at.max(Timestamp(user.signed_out_at.0.saturating_add(1)));
     user.undated_tokens.insert(token, at);
     accepted(at, None, UserWriteSet { account: true, ..UserWriteSet::default() })
@@ -74,7 +81,8 @@ mod tests {
 
     const LAPTOP: DeviceId = DeviceId(1);
 
-    /// An account whose leader's clock stands still.
+    /// A test account. All commands are applied to it with the same timestamp, as if the leader's
+    /// clock had stopped.
     struct Account(Option<User>);
 
     impl Account {
@@ -89,7 +97,8 @@ mod tests {
             apply_user(&mut self.0, Timestamp(5_000), command, false).outcome
         }
 
-        /// Presents the token with this number on the laptop, and returns whether it is admitted.
+        /// Signs in on the laptop device with the token that has this number, and returns whether
+        /// the sign-in is accepted.
         fn present(&mut self, number: u64) -> bool {
             let token = UndatedToken { digest: number, expires_at: Timestamp(9_000 + number) };
             let (Outcome::Accepted(info) | Outcome::Duplicate(info)) =

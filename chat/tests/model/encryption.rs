@@ -17,8 +17,8 @@ use super::{USERS, device_of, user};
 /// Number of recent epochs whose messages are accepted.
 const EPOCH_WINDOW: u64 = 4;
 
-/// A generated command. `epoch_lag` and `change_lag` count back from the current epoch and the last
-/// change.
+/// A generated command. `epoch_lag` is how many epochs its author is behind the current epoch, and
+/// `change_lag` is how many changes its author is behind the last change.
 #[derive(Clone, Debug)]
 enum Step {
     SendPlain { by: usize },
@@ -30,7 +30,8 @@ enum Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let by = || 0..USERS.len();
-    // Mostly no lag, or hardly any command would be accepted.
+    // Give most commands a lag of 0. Outdated commands are often refused, so otherwise hardly any
+    // command would be accepted.
     let lag = || prop_oneof![4 => Just(0_u64), 3 => 0..6_u64];
     let step = prop_oneof![
         1 => by().prop_map(|by| Step::SendPlain { by }),

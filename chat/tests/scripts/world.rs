@@ -257,8 +257,10 @@ impl World {
     }
 
     /// Runs `alice is-moderated team 1`, `alice erases-reaction team 1 change 2`,
-    /// `alice is-closed-in bob` or `alice/1 is-removed-from team [stale]`. A stale removal was
-    /// proposed before the device sent anything.
+    /// `alice is-closed-in bob` or `alice/1 is-removed-from team [stale]`.
+    ///
+    /// With `stale`, the removal command is built as if it had been proposed before the device sent
+    /// anything.
     fn run_cleanup(
         &mut self,
         user: UserId,

@@ -96,8 +96,8 @@ pub(super) fn admit(
     Ok(Some(Event::NodeAdmitted { node: id, replaces }))
 }
 
-/// Records the key fingerprint of a bootstrap node. From then on, another key under the same id is
-/// refused.
+/// Records the key fingerprint of a bootstrap node. From then on, a different key is refused for
+/// the same node id.
 pub(super) fn register_identity(
     config: &mut ClusterConfig,
     node: NodeId,
@@ -175,8 +175,8 @@ pub(super) fn revoke_secret(config: &mut ClusterConfig, id: &str) -> CommandResu
     Ok(Some(Event::JoinTokenRevoked(id.to_owned())))
 }
 
-/// Removes an operator with their claims and join tokens. The last one cannot be removed, because no
-/// operator would be left to invite another.
+/// Removes an operator, together with their claims and join tokens. The last operator cannot be
+/// removed, because nobody would be left to invite another.
 pub(super) fn remove_operator(config: &mut ClusterConfig, name: &str) -> CommandResult {
     let operators = &mut config.admission.operators;
     let index = operators.iter().position(|operator| operator.name == name);

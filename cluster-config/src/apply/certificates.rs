@@ -8,12 +8,12 @@ use crate::{
 
 type CommandResult = Result<Option<Event>, Refusal>;
 
-/// Maximum number of CAs that a node trusts at once: the issuing one and its predecessor or
-/// successor.
+/// Maximum number of CAs that a node trusts at once: the CA that issues certificates and, during a
+/// rotation, its predecessor or successor.
 const TRUSTED_MAX: usize = 2;
 
-/// Records a node's certificate status, and advances the CA rotation if no other node is holding it
-/// up.
+/// Records a node's certificate status. If a CA rotation is in progress and no other node is
+/// holding it up, also advances the rotation.
 pub(super) fn record_status(
     config: &mut ClusterConfig,
     node: NodeId,
@@ -24,7 +24,8 @@ pub(super) fn record_status(
     check_bound(status.trusts.is_sorted_by(|a, b| a < b), "trusts")?;
     let trust = &mut config.admission.trust;
     if trust.certificates.get(&node) == Some(status) {
-        // The node that the rotation was waiting for may have been removed in the meantime.
+        // The status is unchanged, but the rotation may still be able to advance: the node that it
+        // was waiting for may have been removed in the meantime.
         return Ok(advance_rotation(config));
     }
     trust.certificates.insert(node, status.clone());
@@ -47,8 +48,8 @@ pub(super) fn request_renewal(
     Ok(Some(Event::RenewalRequested { node }))
 }
 
-/// Starts a CA rotation. Refused if any node could miss it, because that node would trust none of
-/// its peers afterwards.
+/// Starts a CA rotation. The command is refused if any node could miss the rotation, because that
+/// node would trust none of its peers afterwards.
 pub(super) fn start_rotation(config: &mut ClusterConfig, next: &CaKeyPair) -> CommandResult {
     check_bound(next.is_within_bounds(), "CA")?;
     let ca = config.admission.ca.as_ref().ok_or(Refusal::NoCaKey)?;
@@ -61,7 +62,8 @@ pub(super) fn start_rotation(config: &mut ClusterConfig, next: &CaKeyPair) -> Co
         }
         check_status_reported(config, *id)?;
     }
-    // Join tokens pin the old CA, so a node that joined with one would trust none of its peers.
+    // Revoke all join tokens. They pin the old CA, so a node that joined with one after the
+    // rotation would trust none of its peers.
     config.admission.join_tokens.clear();
     config.admission.trust.rotation = Some(CaRotation::Distributing { next: next.clone() });
     Ok(Some(Event::RotationStarted))
@@ -85,8 +87,8 @@ fn check_status_reported(config: &ClusterConfig, node: NodeId) -> Result<(), Ref
     Err(Refusal::CannotRenew { node, reason: reason.to_owned() })
 }
 
-/// Drops a removed node's certificate state. A rotation that was waiting for it advances with the
-/// next status report.
+/// Drops a removed node's certificate state. If a rotation was waiting for that node, it advances
+/// when the next node reports its status.
 pub(super) fn remove_node(config: &mut ClusterConfig, node: NodeId) {
     config.admission.trust.certificates.remove(&node);
     config.admission.trust.renewal_requests.remove(&node);

@@ -15,8 +15,8 @@ fn to_set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
     nodes.iter().copied().collect()
 }
 
-/// Starts or redirects a move to the voters `to`. If only their order differs, it just sets the
-/// preferred leader.
+/// Starts moving a group to the voters `to`, or changes the target of a move that is in progress.
+/// If `to` differs from the current voters only in order, this just sets the preferred leader.
 pub(super) fn move_shard(
     config: &mut ClusterConfig,
     group: GroupId,
@@ -39,7 +39,8 @@ pub(super) fn move_shard(
     if config.shards.get(&group).is_some_and(|shard| shard.repair.is_some()) {
         return Err(Refusal::Frozen(group));
     }
-    // The new group of a split inherits the voters, so they must not change meanwhile.
+    // A split gives the new group the same voters as the shard that is being split, so those voters
+    // must not change during the split.
     if config.shards.get(&group).is_some_and(|shard| shard.splitting.is_some()) {
         return Err(Refusal::SplitInProgress(group));
     }

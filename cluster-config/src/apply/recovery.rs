@@ -1,12 +1,16 @@
-//! Applies `Recover`, which continues a cluster from a single node after a permanent loss of
-//! quorum. The state machine cannot tell what data was lost with the other nodes; the operator
-//! accepts that loss by confirming with the cluster's name.
+//! Applies `Recover`, which restarts a cluster from a single surviving node after a permanent loss
+//! of quorum.
+//!
+//! The state machine cannot tell what data was lost with the other nodes. The operator accepts that
+//! loss by confirming the command with the cluster's name.
 
 use crate::{ClusterConfig, Event, NodeId, NodeState, Refusal};
 
-/// Removes all other nodes and makes the survivor ready and the only voter of every group. The
-/// removed ids are not reused. Entries that the survivor's logs lack are lost, so the history epoch
-/// is incremented.
+/// Removes all other nodes, marks the survivor as ready, and makes it the only voter of every
+/// group.
+///
+/// The ids of the removed nodes are not reused. Any entries that the survivor's logs lack are lost,
+/// so the history epoch is incremented.
 pub(super) fn recover(
     config: &mut ClusterConfig,
     survivor: NodeId,

@@ -1,5 +1,5 @@
-//! Applies `RaiseLevel`. The feature level rises only if every node in the config at this log entry
-//! has reported support for it.
+//! Applies `RaiseLevel`. The feature level rises only if every node that is in the config when the
+//! command is applied has reported support for the new level.
 
 use std::collections::BTreeMap;
 

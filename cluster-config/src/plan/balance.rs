@@ -18,17 +18,21 @@ struct MoveRoles {
     receivers: BTreeSet<NodeId>,
 }
 
-/// Moves single voters from more loaded to less loaded nodes without worsening zone diversity. Each
-/// move makes the list of node loads, sorted from the highest, lexicographically smaller, so this
-/// terminates. The bound is only a safeguard.
+/// Moves single voters from more loaded to less loaded nodes without worsening zone diversity.
 ///
-/// Only some of a plan's moves start before the next plan is made. If sizes differ, no node
-/// therefore both gives and receives in one plan. Each move then lowers the list whichever of the
-/// others are made, so the series of plans terminates too.
+/// This terminates, because each move makes the list of node loads, sorted from the highest,
+/// lexicographically smaller. The loop's bound is only a safeguard.
 ///
-/// While a shard waits for a required move, such as one that adds missing voters, only such shards
-/// are balanced, since they move anyway. Moving another shard would use up the move budget that they
-/// wait for. The next plan could also undo it, because `loads` counts moves that have not started.
+/// The series of plans must terminate too, although only some of a plan's moves start before the
+/// next plan is made. So if the shards differ in size, no node may both give and receive a replica
+/// in one plan. Each move then makes the sorted list of loads smaller on its own, regardless of
+/// which other moves are carried out.
+///
+/// Some moves are required, such as one that adds missing voters. While any shard is waiting for a
+/// required move, only the waiting shards are considered for balancing, since they have to move
+/// anyway. Moving any other shard would have two drawbacks. It would take up one of the limited
+/// concurrent moves that the waiting shards need. And the next plan could undo it, because `loads`
+/// also counts planned moves that have not started.
 pub(super) fn balance_voters(
     config: &ClusterConfig,
     loads: &mut NodeLoads<'_>,
@@ -38,7 +42,8 @@ pub(super) fn balance_voters(
         let shard = config.shards.get(group);
         shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_pinned())
     };
-    // Nothing is balanced yet, so any difference from the current voters is a required move.
+    // No balancing move has been planned yet, so if a group's desired voters differ from its
+    // current voters, the move is a required one.
     let (required, optional): (Vec<GroupId>, Vec<GroupId>) = desired
         .keys()
         .filter(|group| is_movable(group))
@@ -61,8 +66,10 @@ pub(super) fn balance_voters(
     }
 }
 
-/// Finds one move that improves the balance, from the most loaded node to the least loaded one that
-/// can take over. Returns the group, the node to remove (`out`) and the node to add (`id`).
+/// Finds one move that improves the balance. It tries the most loaded nodes first as the source,
+/// and the least loaded nodes first as the destination.
+///
+/// Returns the group, the node to remove (`out`) and the node to add (`id`).
 fn find_balancing_move(
     config: &ClusterConfig,
     loads: &NodeLoads<'_>,
@@ -87,8 +94,8 @@ fn find_balancing_move(
                     && loads.zone_conflicts(&swapped(current, *out, *id))
                         <= loads.zone_conflicts(current)
             };
-            // Prefer a group that is going to move anyway, then the largest, which leaves the fewest
-            // moves to make, then one that the node does not lead.
+            // Prefer a group that is going to move anyway. Next, prefer the largest group, because
+            // that leaves the fewest moves to make. Last, prefer a group that `out` does not lead.
             let moves = |group: &GroupId| to_set(config.replicas(*group)) != desired[group];
             let leads = |group: &GroupId| config.replicas(*group).first() == Some(out);
             let best = movable
@@ -103,8 +110,8 @@ fn find_balancing_move(
     None
 }
 
-/// Orders each group's voters with the preferred leader first. The current one is retained unless
-/// it is ineligible or other nodes lead far less.
+/// Orders each group's voters with the preferred leader first. The current preferred leader is kept
+/// unless it is ineligible or other nodes have far less leadership load.
 pub(super) fn assign_leaders(
     config: &ClusterConfig,
     desired: &DesiredVoters,
@@ -126,8 +133,8 @@ pub(super) fn assign_leaders(
         .collect()
 }
 
-/// Returns the nodes that may lead each shard, if any may. A shard that moves or is pinned keeps its
-/// leader.
+/// Returns the nodes that may lead each shard. Shards that no node may lead are left out. For a
+/// shard that is moving or pinned, the only candidate is its current preferred leader.
 fn leader_candidates(config: &ClusterConfig, desired: &DesiredVoters) -> DesiredVoters {
     let is_ready =
         |id: &NodeId| config.nodes.get(id).is_some_and(|it| it.state == NodeState::Ready);
@@ -161,8 +168,8 @@ fn balance_by_count(
     groups.into_iter().zip(balance_leaders(&nodes, &sets, &current)).collect()
 }
 
-/// Chooses the leader of a group that is not balanced: the metadata group, or a shard with no
-/// eligible ready voter.
+/// Chooses the leader of a group that takes no part in leader balancing: the metadata group, or a
+/// shard with no eligible ready voter.
 fn fallback_leader(
     config: &ClusterConfig,
     before: &[NodeId],
@@ -173,7 +180,8 @@ fn fallback_leader(
     current.filter(|id| eligible.contains(id)).or(eligible.first().copied()).or(current)
 }
 
-/// Returns the ready `voters` in the leader zone, or all ready ones if none is there.
+/// Returns the ready nodes among `voters` that are in the leader zone. If there are none, returns
+/// all ready nodes among `voters`.
 pub(super) fn eligible_leaders(
     config: &ClusterConfig,
     voters: &BTreeSet<NodeId>,

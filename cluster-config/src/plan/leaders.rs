@@ -1,13 +1,15 @@
 //! Chooses the shards' leaders so that each node leads its share of the slots.
 //!
-//! Shards differ in width, so counting them is not enough, and only a voter can lead a shard. A
-//! node that leads too much may therefore have no shard that it can simply give away. Suppose that
-//! A leads too much and C too little, but they vote in no shard together. Then A passes a shard to
-//! B, and B passes another to C. Such a chain may also end where it began: A passes a wide shard to
-//! B, and takes a narrow one in return.
+//! Shards differ in width (their number of slots), so counting shards is not enough. Also, only a
+//! voter can lead a shard. A node that leads too many slots may therefore have no shard that it can
+//! simply give away. Suppose that A leads too many slots and C too few, but there is no shard in
+//! which both vote. Then A passes a shard to B, and B passes another to C. Such a chain of
+//! transfers may also end where it began: A passes a wide shard to B, and takes a narrow one in
+//! return.
 //!
-//! A chain is used only if every node on it ends up below the load that the first one had. That
-//! makes the list of loads, sorted from the highest, lexicographically smaller, so balancing ends.
+//! A chain is used only if every node on it ends up with less load than the first node had before.
+//! Each chain thus makes the list of loads, sorted from the highest, lexicographically smaller, so
+//! balancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,8 +22,10 @@ struct Leadership<'a> {
     leader: NodeId,
     candidates: &'a BTreeSet<NodeId>,
     load: u128,
-    /// The adjacent shards that this one was split from or that were split from it. A hot shard is
-    /// split to give its halves different leaders, so balancing must not reunite them.
+    /// The adjacent shards that this one was split from, or that were split from it.
+    ///
+    /// A hot shard is split in order to give its halves different leaders, so balancing must not
+    /// put both halves under the same leader again.
     other_halves: Vec<GroupId>,
 }
 
@@ -37,12 +41,12 @@ struct Leaderships<'a> {
     shards: BTreeMap<GroupId, Leadership<'a>>,
     /// The shards that each node leads.
     led: BTreeMap<NodeId, BTreeSet<GroupId>>,
-    /// The sum of their loads.
+    /// The total load of the shards that each node leads.
     totals: BTreeMap<NodeId, u128>,
 }
 
 /// Returns a leader for each shard that has `candidates`. A shard keeps its preferred leader unless
-/// that is no candidate, or a transfer improves the balance.
+/// that node is not a candidate, or a transfer improves the balance.
 pub(super) fn balance_by_slots(
     config: &ClusterConfig,
     candidates: &BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -66,7 +70,7 @@ pub(super) fn balance_by_slots(
             leaderships.insert(group, nodes, *leader);
         }
     }
-    // The bound is only a safeguard.
+    // Balancing terminates by itself. The loop's bound is only a safeguard.
     for _ in 0..candidates.len() * config.nodes.len() {
         let Some(chain) = leaderships.find_chain() else { break };
         chain.into_iter().for_each(|transfer| leaderships.transfer(transfer));
@@ -97,7 +101,8 @@ impl<'a> Leaderships<'a> {
         *self.totals.entry(to).or_default() += shard.load;
     }
 
-    /// Returns the load of a node that has gained and lost these loads, divided by its weight.
+    /// Returns the load that node `id` would have after adding `gained` and subtracting `lost`,
+    /// divided by its weight.
     fn load(&self, id: NodeId, gained: u128, lost: u128) -> u128 {
         let total = self.totals.get(&id).copied().unwrap_or(0) + gained - lost;
         total / u128::from(self.config.nodes[&id].weight.max(1))
@@ -118,19 +123,23 @@ impl<'a> Leaderships<'a> {
         others.filter(move |id| !leads_other_half(**id)).map(move |to| Transfer { group, to: *to })
     }
 
-    /// Finds a chain that relieves a node, trying the most loaded one first.
+    /// Finds a chain of transfers that lowers some node's load, trying the most loaded node first.
     fn find_chain(&self) -> Option<Vec<Transfer>> {
         let mut nodes: Vec<NodeId> = self.led.keys().copied().collect();
         nodes.sort_by_key(|id| Reverse(self.load(*id, 0, 0)));
         nodes.into_iter().find_map(|from| {
-            // Whether a chain may end where it began depends on the load of its first shard.
+            // Search separately for each distinct load among this node's shards. Whether a chain
+            // may end at the node where it began depends on the load of the shard that the node
+            // gave away first.
             let loads: BTreeSet<u128> = self.led_by(from).map(|it| self.shards[&it].load).collect();
             loads.into_iter().rev().find_map(|load| self.find_chain_from(from, load))
         })
     }
 
-    /// Finds a chain that begins with a shard of `from` that has `first_load`. Searches breadth-first,
-    /// so that few leaders change, and tries to pass on each shard once.
+    /// Finds a chain that begins with a shard that `from` leads and whose load is `first_load`.
+    ///
+    /// The search is breadth-first, so that few leaders change, and it tries to transfer each shard
+    /// only once.
     fn find_chain_from(&self, from: NodeId, first_load: u128) -> Option<Vec<Transfer>> {
         let limit = self.load(from, 0, 0);
         let load_of = |group: GroupId| self.shards[&group].load;

@@ -1,14 +1,16 @@
 //! Decides which shard to split, and where.
 //!
-//! Each Raft group has a fixed cost per round, and a split cannot be undone. So a cluster has as few
-//! shards as it needs, and each reason for a split has a bound:
+//! Each Raft group has a fixed cost per round, and a split cannot be undone. So a cluster should
+//! have as few shards as it needs. There are four reasons for a split, and each has a limit:
 //!
-//! - **Size.** A scan must confirm the size, and each half must get a quarter of the threshold. That
-//!   bounds the splits by the amount of data, however large one conversation is.
-//! - **Nodes.** Every ready node should lead a shard.
-//! - **Load.** Both halves must be busy, and the new one must get a thread or a node of its own.
-//! - **Balance.** No node should lead much more than its share of the slots. Moves are tried first,
-//!   and there are at most three shards for each node.
+//! - **Size.** A shard is larger than the split threshold. A scan must confirm the size, and each
+//!   half must have at least a quarter of the threshold. The number of splits is therefore bounded
+//!   by the amount of data, however large a single conversation is.
+//! - **Nodes.** There are fewer shards than ready nodes, and every ready node should lead a shard.
+//! - **Load.** A shard is busy. Both halves must be busy, and the new shard must get a Raft thread
+//!   or a node of its own.
+//! - **Balance.** A node leads much more than its share of the slots. Moves are tried first, and
+//!   these splits stop at three shards for each node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,16 +22,19 @@ use crate::{
     ClusterConfig, Command, GroupId, Halves, NodeId, NodeState, SHARDS_MAX, SLOTS, Shard, ShardLoad,
 };
 
-/// Each half of a split by size has at least the threshold divided by this.
+/// When a shard is split by size, each half must have at least the split threshold divided by this
+/// number.
 const HALF_MIN_DIVISOR: u64 = 4;
 /// With fewer replicas per node than this, the planner cannot balance the nodes' bytes.
 const REPLICAS_PER_NODE_MIN: usize = 4;
-/// The threshold is divided by this while there are too few replicas per node.
+/// While there are fewer than `REPLICAS_PER_NODE_MIN` replicas per node, the split threshold is
+/// divided by this number, so that shards are split sooner.
 const FEW_SHARDS_DIVISOR: u64 = 8;
-/// The percentage of its share of the slots that a node may lead without causing a split.
+/// The most slots that a node may lead without causing a split, as a percentage of its fair share
+/// of the slots.
 const LED_PERCENT_MAX: u64 = 125;
-/// No shard is split for balance once there are this many for each node. Zones and weights can make
-/// a balance impossible, however narrow the shards are.
+/// No shard is split for balance once there are this many shards per node. The limit is needed
+/// because zones and weights can make a balance impossible, however narrow the shards are.
 const SHARDS_PER_NODE_MAX: usize = 3;
 
 /// Why a shard that exceeds the setting `shard_split_bytes` is not split.
@@ -44,8 +49,10 @@ pub enum SplitObstacle {
 }
 
 impl ClusterConfig {
-    /// Returns the size above which a shard is split, or `None` if automatic splits are off. It is
-    /// below the setting while the cluster has too few shards for its nodes.
+    /// Returns the size above which a shard is split, or `None` if automatic splits are off.
+    ///
+    /// This is normally the setting `shard_split_bytes`. It is lower while the cluster has too few
+    /// shards for its nodes.
     pub fn split_threshold(&self) -> Option<u64> {
         let bytes = Some(self.settings.shard_split_bytes).filter(|bytes| *bytes > 0)?;
         let ready = self.ready_nodes().count();
@@ -55,8 +62,8 @@ impl ClusterConfig {
         Some(if has_few_shards { bytes / FEW_SHARDS_DIVISOR } else { bytes })
     }
 
-    /// Returns what keeps `group` from being split, if it exceeds the setting `shard_split_bytes`
-    /// and waiting does not help.
+    /// If the size of `group` exceeds the setting `shard_split_bytes`, returns the reason why it
+    /// cannot be split. Temporary obstacles, which go away by waiting, are not reported.
     pub fn split_obstacle(&self, group: GroupId) -> Option<SplitObstacle> {
         let shard = self.shards.get(&group)?;
         let threshold = self.split_threshold()?;
@@ -75,8 +82,10 @@ impl ClusterConfig {
     }
 }
 
-/// Returns the next automatic split, unless one is in progress. Does not split a shard that moves or
-/// must move, or has a voter that is not reachable.
+/// Returns the next automatic split, unless a split is already in progress.
+///
+/// A shard is not split while it is moving, while it must move because a voter is leaving or lost,
+/// or while one of its voters is unreachable.
 pub fn plan_split(
     config: &ClusterConfig,
     is_reachable: impl Fn(NodeId) -> bool,
@@ -111,23 +120,30 @@ fn boundary_by_size(shard: &Shard, threshold: u64) -> Option<u16> {
     is_even(shard, halves, threshold).then_some(halves.boundary)
 }
 
-/// Halves one of the widest shards while there are fewer shards than nodes. Waiting for such a
-/// shard keeps the shards even, in whatever order the nodes join.
+/// Returns the boundary that halves `shard`, if there are fewer shards than nodes and `shard` is
+/// one of the widest, that is, one of those with the most slots.
+///
+/// If no such shard can be split right now, the planner waits rather than splitting a narrower one.
+/// That keeps the shards' widths even, in whatever order the nodes join.
 fn boundary_for_nodes(config: &ClusterConfig, shard: &Shard) -> Option<u16> {
     let nodes_provided_for = config.shards.len().max(config.bootstrap_nodes as usize);
-    // The new shard is of use only if it can be moved.
+    // Do not split if rebalancing is off, because the new shard is only useful if it can be moved
+    // to another node.
     if config.ready_nodes().count() <= nodes_provided_for || !config.settings.rebalance {
         return None;
     }
     let widths = config.shards.values().filter(|it| !it.frozen).map(|it| it.slots.len());
-    // Equal shards differ by a slot, and a halved one by half, so three quarters separates them.
+    // A shard counts as one of the widest if it has more than three quarters of the slots of the
+    // widest shard. That includes shards that differ from the widest by only one slot, and excludes
+    // a shard that was already halved.
     let is_wide = shard.slots.len() * 4 > widths.max()? * 3;
     Some(shard.slots.start.midpoint(shard.slots.end)).filter(|at| is_wide && is_inside(shard, *at))
 }
 
 fn boundary_by_load(config: &ClusterConfig, shard: &Shard) -> Option<u16> {
     let ShardLoad { boundary, threads } = shard.load?;
-    // Every replica applies every message, so all of them need the thread.
+    // Every replica applies every message. So a split that stays on the same nodes only helps if
+    // each of those nodes has an idle Raft thread for the new shard.
     let has_idle_thread = shard.replicas.iter().all(|node| {
         let held = config.shards.values().filter(|it| it.replicas.contains(node));
         held.count() < threads as usize
@@ -137,10 +153,12 @@ fn boundary_by_load(config: &ClusterConfig, shard: &Shard) -> Option<u16> {
     (is_inside(shard, boundary) && (has_idle_thread || has_idle_node)).then_some(boundary)
 }
 
-/// Cuts a third off the widest shard of the node that leads the most, if that is too much.
+/// If the node that leads the most slots leads too many, splits a third off the widest shard that
+/// it leads.
 ///
-/// Halves would leave all shards about equally wide, and then 24 of them cannot be spread evenly
-/// over 21 nodes. Unequal pieces can be combined in more ways, so fewer are needed.
+/// Splitting into halves would leave all shards about equally wide, and 24 equal shards, for
+/// example, cannot be spread evenly over 21 nodes. Unequal pieces can be combined in more ways, so
+/// fewer of them are needed.
 fn split_for_balance(
     config: &ClusterConfig,
     splittable: &[(&GroupId, &Shard)],
@@ -156,7 +174,7 @@ fn split_for_balance(
     let led = splittable.iter().filter(|(_, shard)| can_pass_on(shard));
     let (group, shard) = led.min_by_key(|(group, shard)| (Reverse(shard.slots.len()), **group))?;
     let boundary = shard.slots.end - (shard.slots.end - shard.slots.start) / 3;
-    // A split cannot be undone, so it waits until moves have done what they can.
+    // A split cannot be undone, so it waits until moves cannot improve the balance any further.
     let is_settled = || {
         config.shards.values().all(|shard| shard.moving.is_none())
             && plan(config, PlanLimits::default()).is_empty()
@@ -166,7 +184,8 @@ fn split_for_balance(
 
 fn may_split_for_balance(config: &ClusterConfig) -> bool {
     let nodes = config.nodes.len();
-    // A node that is drained or lost may return, and the imbalance ends then.
+    // Do not split while a node is draining or lost. That node may return, which would end the
+    // imbalance without a split.
     let are_all_ready = config.ready_nodes().count() == nodes;
     balances_slots(config)
         && config.settings.rebalance
@@ -175,8 +194,11 @@ fn may_split_for_balance(config: &ClusterConfig) -> bool {
         && (nodes..nodes * SHARDS_PER_NODE_MAX).contains(&config.shards.len())
 }
 
-/// Returns whether the shards are still those that were chosen for this number of nodes. Replacing
-/// a node does not change that: a repair should not cause a split, which cannot be undone.
+/// Returns whether the cluster still has the number of nodes that it was bootstrapped with, and the
+/// shards that were chosen for that number.
+///
+/// This stays true when a node is replaced. Replacing a node should not cause a split, because a
+/// split cannot be undone.
 fn has_initial_layout(config: &ClusterConfig) -> bool {
     let widths = || config.shards.values().map(|shard| shard.slots.len());
     // The shards of a new cluster differ by at most one slot.
@@ -186,8 +208,11 @@ fn has_initial_layout(config: &ClusterConfig) -> bool {
     config.nodes.len() == config.bootstrap_nodes as usize && (has_first_nodes || are_equally_wide)
 }
 
-/// Returns the node that leads the most slots for its weight, if it exceeds [`LED_PERCENT_MAX`].
-/// A node that can lead nothing, such as one outside the leader zone, has no share.
+/// Returns the node that leads the most slots for its weight, if those slots exceed
+/// [`LED_PERCENT_MAX`] of its fair share.
+///
+/// Fair shares are divided only among the nodes that may lead some shard. For example, a node
+/// outside the leader zone gets no share.
 fn most_overloaded_leader(config: &ClusterConfig) -> Option<NodeId> {
     let mut eligible = BTreeSet::new();
     let mut led_slots = BTreeMap::<NodeId, u64>::new();
@@ -203,7 +228,8 @@ fn most_overloaded_leader(config: &ClusterConfig) -> Option<NodeId> {
     percentages.max().filter(|(percent, _)| *percent > LED_PERCENT_MAX).map(|(_, id)| id)
 }
 
-/// Returns the shard's halves if both its current size and its last scan exceed `bytes`.
+/// Returns the shard's halves, if both its current size and the size that its last scan measured
+/// exceed `bytes`.
 fn halves_if_above(shard: &Shard, bytes: u64) -> Option<Halves> {
     shard.size.halves.filter(|halves| halves.total_bytes().min(shard.size.bytes) > bytes)
 }

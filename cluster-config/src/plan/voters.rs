@@ -9,8 +9,11 @@ use crate::size::{TOLERANCE_DIVISOR, small_shard_bytes};
 use crate::zones::can_avoid_zone_majority;
 use crate::{Capacity, ClusterConfig, GroupId, Node, NodeId, NodeState};
 
-/// The load of one replica of a small shard of average width. A small shard's load is proportional to
-/// its slots, which predict its traffic and its growth. A larger shard has more for each further byte.
+/// The load of one replica of a small shard of average width. A shard's width is its number of
+/// slots.
+///
+/// A small shard's load is proportional to its width, which predicts its traffic and its growth. A
+/// larger shard has additional load for each byte beyond the size of a small shard.
 pub(super) const SMALL_SHARD_LOAD: u128 = 1_000_000;
 
 /// The load that the shards put on the nodes that vote in them. The metadata group is not counted,
@@ -18,7 +21,7 @@ pub(super) const SMALL_SHARD_LOAD: u128 = 1_000_000;
 pub(super) struct NodeLoads<'a> {
     nodes: &'a BTreeMap<NodeId, Node>,
     shard_loads: BTreeMap<GroupId, Load>,
-    /// The sums over the shards in which each node votes.
+    /// For each node, the total load of the shards in which it votes.
     totals: BTreeMap<NodeId, Load>,
 }
 
@@ -101,13 +104,15 @@ impl<'a> NodeLoads<'a> {
         self.ready().filter(|id| !self.nodes[id].cannot_receive())
     }
 
-    /// Returns whether the ready node `id` may get a replica that could also stay where it is.
+    /// Returns whether the ready node `id` may receive a replica in an optional move, that is, one
+    /// where the replica could also stay where it is.
     pub(super) fn has_space(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         node.capacity == Capacity::Available && !node.cannot_receive()
     }
 
-    /// Replaces one voter whose disk is full, if a node has room and zone diversity allows it.
+    /// If a voter in `to` has a full disk, replaces it with a node that has enough space, provided
+    /// that zone diversity allows it. At most one voter is replaced.
     pub(super) fn relieve_full_voter(&self, group: GroupId, to: &mut BTreeSet<NodeId>) {
         let conflicts = self.zone_conflicts(to);
         let swaps = self.swaps(to).filter(|(out, id)| {
@@ -122,7 +127,8 @@ impl<'a> NodeLoads<'a> {
         }
     }
 
-    /// Returns each pair of a voter in `to` and another node that has room.
+    /// Returns every possible swap: each pair of a voter in `to` and another node that has disk
+    /// space for a replica.
     fn swaps(&self, to: &BTreeSet<NodeId>) -> impl Iterator<Item = (NodeId, NodeId)> {
         to.iter().flat_map(move |out| {
             let free = self.ready().filter(move |id| !to.contains(id) && self.has_space(*id));
@@ -130,10 +136,13 @@ impl<'a> NodeLoads<'a> {
         })
     }
 
-    /// Returns the desired number of voters: an odd number, and 1 with fewer than three nodes.
-    /// Joining nodes and lost current voters count, since they may be available soon, but the
-    /// result never exceeds the current voters plus the candidates. It is lowered if that keeps every
-    /// zone from holding a majority.
+    /// Returns the desired number of voters. It is always odd, and is 1 if there are fewer than
+    /// three nodes.
+    ///
+    /// When counting the nodes, this includes joining nodes and current voters that are lost, since
+    /// they may be available soon. However, the result never exceeds the number of current voters
+    /// plus the number of nodes that can be added now. The result is lowered if, with fewer voters,
+    /// no zone would hold a majority of them.
     fn desired_count(&self, current: &BTreeSet<NodeId>, max: u32) -> usize {
         let counts = |id: &&NodeId| {
             self.may_stay(**id) || self.state(**id) == Some(NodeState::Lost) && current.contains(id)
@@ -168,8 +177,8 @@ impl<'a> NodeLoads<'a> {
             let Some(next) = self.best_candidate(&to, shard_load) else { break };
             to.insert(next);
         }
-        // A departing voter stays if no node can replace it. Leaving nodes are still reachable, so
-        // they are preferred over lost ones.
+        // A voter that is leaving or lost stays if no node can replace it. Prefer to keep a leaving
+        // voter over a lost one, because a leaving node is still reachable.
         let mut departing: Vec<NodeId> = current.difference(&to).copied().collect();
         departing.retain(|id| !self.may_stay(*id) && self.nodes.contains_key(id));
         departing.sort_by_key(|id| (self.state(*id) == Some(NodeState::Lost), *id));
@@ -179,14 +188,16 @@ impl<'a> NodeLoads<'a> {
         to
     }
 
-    /// Returns the best node to add: most room, least used zone, lowest weighted load, lowest id.
+    /// Returns the best node to add. The criteria, in order, are the most disk capacity, the least
+    /// used zone, the lowest weighted load and the lowest id.
     fn best_candidate(&self, to: &BTreeSet<NodeId>, shard_load: u128) -> Option<NodeId> {
         self.candidates().filter(|id| !to.contains(id)).min_by_key(|id| {
             (self.nodes[id].capacity, self.zone_peers(*id, to), self.load(*id, shard_load), *id)
         })
     }
 
-    /// Removes the worst voter by the same criteria, starting with departing nodes.
+    /// Removes the worst voter from `to`. Leaving and lost nodes go first, and the others are
+    /// ranked by the criteria of `best_candidate`.
     fn remove_worst(&self, to: &mut BTreeSet<NodeId>) {
         let worst = to.iter().copied().max_by_key(|id| {
             (!self.may_stay(*id), self.zone_peers(*id, to), self.load(*id, 0), *id)
@@ -217,8 +228,8 @@ impl<'a> NodeLoads<'a> {
         best.map(|(_, swap)| swap)
     }
 
-    /// Returns the number of voter pairs that share a zone. Any swap that lowers it is worth a
-    /// move.
+    /// Returns the number of voter pairs that share a zone. Any swap that lowers this number is
+    /// worth the cost of moving a replica.
     pub(super) fn zone_conflicts(&self, to: &BTreeSet<NodeId>) -> usize {
         to.iter().map(|id| self.zone_peers(*id, to)).sum::<usize>() / 2
     }
@@ -236,9 +247,12 @@ impl<'a> NodeLoads<'a> {
         self.per_weight(id, self.totals.get(&id).map_or(0, |totals| totals.total) + more)
     }
 
-    /// Returns the [load](Self::load) that another node must stay below when it takes over a replica
-    /// from `id`. It is that of `id` less a margin, so that small changes of size cannot reverse the
-    /// move. Small shards add nothing to the margin, because their load is constant.
+    /// Returns the [load](Self::load) that another node must stay below when it takes over a
+    /// replica from `id`.
+    ///
+    /// The limit is the load of `id` minus a margin. Without the margin, a small change in shard
+    /// sizes could make the planner move the replica back. Small shards add nothing to the margin,
+    /// because their load does not depend on their size.
     pub(super) fn receiver_limit(&self, id: NodeId) -> u128 {
         let Load { total, of_bytes } = self.totals.get(&id).copied().unwrap_or_default();
         self.per_weight(id, total - of_bytes / u128::from(TOLERANCE_DIVISOR))
@@ -246,9 +260,10 @@ impl<'a> NodeLoads<'a> {
 
     /// Divides `load` by the node's weight.
     ///
-    /// Zero while fewer than three nodes are ready. Shards of such a cluster have one voter, and
-    /// spreading them would make both nodes a single point of failure. With equal loads nothing is
-    /// rebalanced, and votes that must move all go to the lowest id.
+    /// Returns zero while fewer than three nodes are ready. In such a cluster each shard has one
+    /// voter, so spreading the shards would make each of the two nodes a single point of failure.
+    /// With all loads at zero, nothing is rebalanced, and replicas that must move all go to the
+    /// node with the lowest id.
     fn per_weight(&self, id: NodeId, load: u128) -> u128 {
         if self.ready().nth(2).is_none() {
             return 0;
