@@ -1,4 +1,5 @@
-//! The two fields in which a command, an outbox item or a list entry names an [`Adder`].
+//! Converts an [`Adder`] to and from the two protobuf fields that represent it in a command, an
+//! outbox item or a list entry.
 
 use bytes::Bytes;
 use chat::Adder;
@@ -10,7 +11,7 @@ pub(crate) fn to_fields(adder: Option<Adder>) -> (Bytes, bool) {
     (convert::user_hash_bytes(adder.map(|it| it.user)), adder.is_some_and(|it| it.is_channel))
 }
 
-/// The inverse of [`to_fields`]. An error names `field`.
+/// The inverse of [`to_fields`]. `field` is the field name to report in an error.
 pub(crate) fn from_fields(
     field: &'static str,
     hash: &[u8],

@@ -266,7 +266,8 @@ prop_compose! {
 /// Random bytes, and random bytes behind a valid protobuf field header.
 pub(crate) fn garbage() -> impl Strategy<Value = Vec<u8>> {
     let random = proptest::collection::vec(any::<u8>(), 0..80);
-    // A length-delimited field with a low tag and the correct length reaches deeper into a decoder.
+    // Also generate a length-delimited field with a low tag and the correct length. Such input gets
+    // further into a decoder than purely random bytes do.
     let plausible =
         (1_u8..8, proptest::collection::vec(any::<u8>(), 0..60)).prop_map(|(tag, rest)| {
             let mut bytes = vec![tag << 3 | 2, u8::try_from(rest.len()).expect("short")];

@@ -58,12 +58,12 @@ pub fn decode_audit_record(bytes: &[u8]) -> Result<AuditRecord, DecodeError> {
     crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.audit"))
 }
 
-/// The stored form of a cluster config. Every release can read the outer fields, while the format
-/// of `config` depends on the level.
+/// The stored form of a cluster config. Every release can read `level` and `release`. The format of
+/// `config` depends on the feature level.
 #[derive(Serialize, Deserialize)]
 struct Envelope<C> {
     level: FeatureLevel,
-    /// The release that raised the level; empty at the first level.
+    /// The release that raised the cluster to this feature level. Empty at the first level.
     release: String,
     config: C,
 }

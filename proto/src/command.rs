@@ -37,28 +37,35 @@ pub enum Command {
         /// The command to apply.
         command: chat::Command,
     },
-    /// Confirmations of messages in any conversations. Each is applied as if it were alone, and has
-    /// its own response: see [`decode_receipt_responses`](crate::decode_receipt_responses).
+    /// A batch of message confirmations, which may be for different conversations. Each is applied
+    /// as a separate command and has its own response: see
+    /// [`decode_receipt_responses`](crate::decode_receipt_responses).
     Receipts(Vec<(ConversationId, chat::Command)>),
-    /// Imported messages of one conversation. The outcome is that of the first one that is not
-    /// accepted, or else of the last.
+    /// Imports messages into one conversation. The command's outcome is that of the first message
+    /// that is not accepted. If all are accepted, it is the outcome of the last message.
     Import {
         /// The conversation.
         id: ConversationId,
-        /// Unless this is its last seq, nothing is stored: the seqs that replies name would be wrong.
+        /// The seq that the importer expects the conversation's last message to have. If the actual
+        /// seq differs, nothing is stored, because imported replies would then refer to the wrong
+        /// messages.
         after: chat::Seq,
         /// Each is a [`chat::Command::Import`] or a [`chat::Command::ImportReaction`].
         messages: Vec<chat::Command>,
     },
-    /// Asks a conversation to wake a member's list entry at its next change. That entry may then be
-    /// given a summary (decision 0105). Needs feature level 3.
+    /// Asks a conversation to wake a member's entry in their conversation list the next time the
+    /// conversation changes.
+    ///
+    /// After this command, the entry may be made dormant, which means that it stores a summary of
+    /// the conversation (decision 0105). Needs feature level 3.
     MarkDormant {
         /// The conversation.
         id: ConversationId,
         /// The owner of the entry.
         member: UserId,
     },
-    /// Has a conversation wake all its members' entries, or takes a step of version 0.2.
+    /// Makes a conversation wake the list entries of all its members, or performs one of the
+    /// deactivation steps that version 0.2 proposes.
     SetActivity {
         /// The conversation.
         id: ConversationId,
@@ -88,7 +95,7 @@ pub enum Command {
         /// The command to apply.
         command: StorageCommand,
     },
-    /// A command for the reports, which are in [`chat::REPORTS_SLOT`].
+    /// A command for the stored reports. All reports are in [`chat::REPORTS_SLOT`].
     Report(ReportCommand),
     /// Updates the bytes that a user stores in a conversation. Sent from that conversation's outbox.
     ReportUsage {
@@ -96,23 +103,28 @@ pub enum Command {
         user: UserId,
         /// The conversation.
         conversation: ConversationId,
-        /// The new figure.
+        /// The user's new usage in that conversation.
         report: UsageReport,
     },
-    /// Raises the grant epoch of a conversation, which need not exist yet.
+    /// Raises the grant epoch of a conversation, which invalidates the asset grants of earlier
+    /// epochs. The conversation need not exist yet.
     RaiseGrantEpoch {
         /// The conversation.
         conversation: ConversationId,
         /// The new minimum value of the grant epoch.
         to: GrantEpoch,
     },
-    /// Claims a user or group id in the slot of its lowercase form; see [`chat::claim_name`].
+    /// Reserves a user or group id in every letter case. The claim is stored in the slot of the
+    /// id's lowercase form; see [`chat::claim_name`].
     ClaimName {
-        /// The id, in its own letter case.
+        /// The id, in its original letter case.
         name: UserId,
-        /// Another spelling, for which the proposer found neither a user nor a group.
+        /// The same id in a different letter case, for which the proposer found neither a user nor
+        /// a group. If that spelling holds the claim and the claim's lease has ended, `name` takes
+        /// over the claim.
         unused: Option<UserId>,
     },
+    /// Changes which registration holds a push address, if the stored claim is still `expected`.
     /// See [`chat::replace_push_claim`]. Needs feature level 2.
     ReplacePushClaim {
         /// The address, which decides the slot.
@@ -155,13 +167,14 @@ pub enum Command {
 /// What a [`Command::SetActivity`] does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActivityStep {
-    /// Treats every member's summary as out of date: wakes all entries or, below feature level 3, marks
-    /// the conversation as active.
+    /// Treats every member's summary as out of date. From feature level 3 on, this wakes all
+    /// members' list entries. Below that level, it marks the conversation as active.
     Activate,
-    /// Proposed only by version 0.2. Starts a *round* of summaries, numbered by this command's log index.
+    /// Starts a *round* in which the members' lists receive a summary of the conversation. The
+    /// round's number is this command's log index. Only version 0.2 proposes this step.
     BeginDeactivation,
-    /// Proposed only by version 0.2. Records that every member's list has the summary of this round,
-    /// unless the conversation has changed since the round began.
+    /// Records that every member's list has received the summary of the given round, unless the
+    /// conversation has changed since that round began. Only version 0.2 proposes this step.
     FinishDeactivation(u64),
 }
 
@@ -198,7 +211,7 @@ impl Command {
         }
     }
 
-    /// Checks the size and count limits for which a shard refuses the command in any state.
+    /// Checks the size and count limits that a shard enforces regardless of its state.
     ///
     /// # Errors
     /// The refusal with which the shard would answer.
@@ -230,8 +243,8 @@ impl Command {
 
     /// Returns whether the command adds user data: accounts, groups, messages or files.
     ///
-    /// All other commands free or end something, or are small and rare, so a node accepts them even
-    /// when its disk is nearly full.
+    /// Every other command either frees or ends something, or is small and rare. A node accepts
+    /// those other commands even when its disk is nearly full.
     pub fn needs_disk_space(&self) -> bool {
         match self {
             Command::Conversation { command, .. } => match command {
@@ -296,7 +309,8 @@ pub fn is_receipts(command: &[u8]) -> bool {
     command.first() == Some(&KEY)
 }
 
-/// Decodes a conversation command within another command, which only permits some kinds.
+/// Decodes a conversation command that is nested in another command. The outer command permits only
+/// the kinds for which `is_permitted` returns true.
 fn decode_nested(
     field: &'static str,
     bytes: Bytes,

@@ -210,7 +210,8 @@ impl From<Body> for frames::MessageBody {
     }
 }
 
-/// Returns the `issuer` field for an account's origin. It is empty unless an issuer created it.
+/// Returns the `issuer` field for an account's origin. The field is empty unless a token issuer
+/// created the account.
 pub(crate) fn issuer_field(origin: &chat::AccountOrigin) -> String {
     match origin {
         chat::AccountOrigin::Password | chat::AccountOrigin::Backend => String::new(),
@@ -246,7 +247,7 @@ pub(crate) fn posting(members_post: bool) -> chat::Posting {
     if members_post { chat::Posting::Members } else { chat::Posting::Admins }
 }
 
-/// Encodes the hash of a user; no bytes stand for none.
+/// Encodes the hash of a user. `None` is encoded as an empty byte string.
 pub(crate) fn user_hash_bytes(hash: Option<chat::UserHash>) -> Bytes {
     hash.map(|hash| Bytes::copy_from_slice(&hash.to_bytes())).unwrap_or_default()
 }

@@ -18,7 +18,7 @@ pub(crate) fn from_wire(sealed: frames::Sealed) -> Result<Arc<EncryptedPayload>,
             group_info: handshake.group_info.into(),
             change: ChangeNumber(handshake.change),
         }),
-        // Only a client's own store has this.
+        // `Signer` content exists only in a client's local store, so it is invalid here.
         Content::Signer(_) => return Err(DecodeError::missing("body.sealed.content")),
     };
     Ok(Arc::new(EncryptedPayload { epoch: Epoch(sealed.epoch), content, silent: sealed.silent }))

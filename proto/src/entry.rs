@@ -6,13 +6,14 @@ use prost::Message as _;
 
 use crate::{DecodeError, log, wire};
 
-/// Encodes an entry that holds `commands` in the given order, and names no feature level.
+/// Encodes an entry that holds `commands` in the given order. The entry does not record a feature
+/// level.
 pub fn encode_entry(at_ms: u64, commands: &[Bytes]) -> Bytes {
     encode_entry_with_level(at_ms, 0, commands)
 }
 
-/// Encodes an entry whose commands are to be applied at feature level `level`. Entries name their
-/// level from level 3 on, and 0 before that.
+/// Encodes an entry whose commands are to be applied at feature level `level`. Entries record their
+/// level only from level 3 on. At lower levels, the field is 0.
 pub fn encode_entry_with_level(at_ms: u64, level: u32, commands: &[Bytes]) -> Bytes {
     let capacity: usize = commands.iter().map(|command| command.len() + 5).sum();
     let mut out = Vec::with_capacity(capacity + 17);

@@ -71,8 +71,8 @@ pub fn decode_body(bytes: Bytes) -> Result<Body, DecodeError> {
     convert::body("body", Some(decoded))
 }
 
-/// Validates a decrypted body, and separates it from its relation, for which [`Body`] has no field.
-/// The inverse is `frames::MessageBody { relation, ..body.into() }`.
+/// Validates a decrypted body and returns its relation separately, because [`Body`] has no field
+/// for a relation. The inverse is `frames::MessageBody { relation, ..body.into() }`.
 ///
 /// # Errors
 /// [`DecodeError`] naming the invalid field.

@@ -1,12 +1,14 @@
 //! Parses JSON. All other modules call this one instead of `serde_json`'s parser.
 //!
-//! With the feature `raw_value`, which axum turns on, the `Deserialize` of [`Value`] gives the key
-//! `$serde_json::private::RawValue` a meaning: it parses that key's string as JSON, and fails if it is
-//! anything else. New custom data may not have that key, but what version 0.1 stored may. So here every
-//! key is an ordinary key, and a document has fewer than 128 levels.
+//! The reason is `serde_json`'s feature `raw_value`, which axum turns on. With it, the
+//! `Deserialize` of [`Value`] treats the key `$serde_json::private::RawValue` specially: it parses
+//! the string under that key as JSON, and fails if the key has any other value. New custom data may
+//! not contain that key, but data stored by version 0.1 may. This module therefore treats every key
+//! as an ordinary key. It also limits a document to fewer than 128 levels of nesting.
 //!
-//! A field or an item that holds any JSON must be an [`AnyValue`]. `cargo xtask verify` enforces this
-//! for fields, and a debug assertion for collections.
+//! A field or a collection item that holds arbitrary JSON must be an [`AnyValue`].
+//! `cargo xtask verify` enforces this for fields, and a debug assertion enforces it for
+//! collections.
 
 use std::any::{Any, TypeId, type_name};
 use std::fmt;
@@ -17,7 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// The start of every key that `serde_json` gives a meaning.
+/// The prefix of every key that `serde_json` treats specially.
 const RESERVED_PREFIX: &str = "$serde_json::private::";
 /// The length of a `\uXXXX` escape.
 const ESCAPE_BYTES: usize = 6;
@@ -122,9 +124,11 @@ fn is_value<T: 'static>() -> bool {
     is_value
 }
 
-/// Returns whether `text` is safe to pass to a library whose types contain a [`Value`]: valid JSON in
-/// which no string is a key that `serde_json` reserves. Checking a [`Value`] would miss all but the
-/// last of several fields with one name.
+/// Returns whether `text` is safe to pass to a library whose types contain a [`Value`]. It is safe
+/// if it is valid JSON and none of its strings is a key that `serde_json` reserves.
+///
+/// The check works on the text, because a parsed [`Value`] keeps only the last of several fields
+/// with the same name.
 pub fn is_safe_for_value(text: &str) -> bool {
     fn is_safe(text: &str) -> bool {
         match serde_json::from_str::<String>(text) {
@@ -132,12 +136,14 @@ pub fn is_safe_for_value(text: &str) -> bool {
             Err(_) => raw_items(text).into_iter().all(is_safe),
         }
     }
-    // Parsing first bounds the depth of the recursion.
+    // Parse the text first. That rejects deep nesting, and so bounds the recursion of `is_safe`.
     from_str::<Value>(text).is_ok() && is_safe(text)
 }
 
-/// Serializes the JSON document `text`. A serializer that writes text copies it unchanged, except that
-/// the objects around a reserved key lose their whitespace and the needless escapes in their keys.
+/// Serializes the JSON document `text`.
+///
+/// A serializer that writes text copies the document unchanged, with one exception: the objects
+/// that enclose a reserved key lose their whitespace and any unnecessary escapes in their keys.
 ///
 /// # Errors
 /// If `text` is not valid JSON, or the serializer fails.
@@ -145,12 +151,13 @@ pub fn serialize_raw<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, 
     if let Ok(raw) = serde_json::from_str::<&RawValue>(text) {
         return raw.serialize(serializer);
     }
-    // Parsing first bounds the depth of the recursion.
+    // Parse the text first. That rejects deep nesting, and so bounds the recursion below.
     from_str::<Value>(text).map_err(S::Error::custom)?;
     ValidText(text.trim_start()).serialize(serializer)
 }
 
-/// Valid JSON that is serialized piece by piece, because a [`RawValue`] refuses the reserved key.
+/// Valid JSON text to serialize. If a [`RawValue`] refuses the text because of a key that
+/// `serde_json` reserves, the text is split into its items, and each item is serialized separately.
 struct ValidText<'a>(&'a str);
 
 impl Serialize for ValidText<'_> {
@@ -189,7 +196,7 @@ pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
 pub fn raw_field(object: &[u8], name: &str) -> Option<String> {
     let object = replace_unpaired_surrogates(strip_byte_order_mark(object));
     let texts = raw_items(str::from_utf8(&object).ok()?);
-    // Of several fields with one name the last counts, as in `parse`.
+    // If several fields have the same name, the last one wins, as in `parse`.
     let is_named =
         |field: &&[&str]| serde_json::from_str::<String>(field[0]).is_ok_and(|key| key == name);
     texts.chunks_exact(2).rfind(is_named).map(|field| field[1].to_owned())
@@ -212,7 +219,8 @@ fn strip_byte_order_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
-/// Keeps every byte at its offset, so that the position in a later syntax error is right.
+/// Replaces unpaired surrogate escapes without moving any byte, so that a later syntax error
+/// reports the right position.
 fn replace_unpaired_surrogates(json: &[u8]) -> Vec<u8> {
     let code_unit_at = |offset: usize| {
         let digits = json.get(offset..offset + ESCAPE_BYTES)?.strip_prefix(b"\\u")?;
@@ -227,7 +235,8 @@ fn replace_unpaired_surrogates(json: &[u8]) -> Vec<u8> {
                 repaired[offset..offset + ESCAPE_BYTES].copy_from_slice(b"\\ufffd");
                 ESCAPE_BYTES
             }
-            // The escaped character may be a backslash, which starts no escape.
+            // Skip the escaped character too. It may be a second backslash, which does not start an
+            // escape.
             _ if json[offset] == b'\\' => 2,
             _ => 1,
         };
@@ -276,7 +285,8 @@ mod tests {
             let once = wrap("1");
             assert!(serde_json::from_str::<&RawValue>(&once).is_err());
             assert!(serde_json::from_str::<Value>(&wrap(&once)).is_err());
-            // It still misreads a single one, which is why `AnyValue` exists.
+            // `serde_json` still misreads a document with one level of the reserved key, which is
+            // why `AnyValue` exists.
             assert_eq!(serde_json::from_str::<Value>(&once).expect("valid"), json!([1]));
         }
     }

@@ -60,48 +60,52 @@ keys! {
     Cursor, cursor, decode_cursor = [0x10 (id: ConversationId) 0x03 (device: DeviceId)];
     /// The blocks between the two users of a direct conversation.
     Blocks, blocks = [0x10 (id: ConversationId) 0x04];
-    /// How far the members of a large group have received and read it.
+    /// How far the members of a large group have received and read its messages.
     Receipts, receipts = [0x10 (id: ConversationId) 0x05];
-    /// The members whose list entries the next change must wake. A channel lacks this row, and so does
-    /// a conversation that has not changed since version 0.2.
+    /// The members whose list entries must be woken when the conversation next changes. Channels do
+    /// not have this row, nor do conversations that have not changed since version 0.2.
     DormantMembers, dormant_members = [0x10 (id: ConversationId) 0x0a];
-    /// A user's record in a conversation: their ended devices.
+    /// What a conversation keeps about a user's ended (signed-out) devices.
     MemberHistory, member_history, decode_member_history = [0x10 (id: ConversationId) 0x07 (user: &UserId)];
     /// The bytes that a user stores in a conversation.
     Usage, usage = [0x10 (id: ConversationId) 0x09 (user: &UserId)];
 
-    // Subkinds from 0x80 are not loaded with the conversation. They follow its state directly, so a
-    // snapshot can install a channel's members with the head.
+    // Rows with a subkind of 0x80 or above are not loaded with the conversation. Their keys
+    // directly follow those of the conversation's state, so a snapshot can install a channel's
+    // members together with its head.
 
     /// A member of a channel.
     ChannelMember, channel_member, decode_channel_member =
         [0x10 (id: ConversationId) 0x80 (user: &UserId)];
-    /// A user's usage and sender states in a channel, unless they are in its loaded state.
+    /// A user's storage usage and sender states in a channel. This row holds them when they are not
+    /// part of the state that is loaded with the channel.
     ChannelAuthor, channel_author = [0x10 (id: ConversationId) 0x81 (user: &UserId)];
 
-    /// Version 0.2's mark of a conversation that has changed without waking its members' list entries.
+    /// A marker that version 0.2 wrote for a conversation that changed without waking its members'
+    /// list entries.
     Activity, activity, decode_activity = [0x14 (id: ConversationId)];
 
     // Messages.
 
-    /// The hash chain after a conversation's last expired message: 32 bytes.
+    /// The 32-byte value of a conversation's hash chain just after its last expired message.
     ChainCheckpoint, chain_checkpoint = [0x18 (id: ConversationId)];
     /// A message that has not expired.
     Message, message, decode_message = [0x20 (id: ConversationId) (seq: Seq)];
     /// A block of the unread index, by its number.
     UnreadBlock, unread_block, decode_unread_block = [0x28 (id: ConversationId) (number: u64)];
-    /// The seq of a device's message id. It deduplicates retried sends, without a time window.
+    /// Maps a device's message id to the message's seq. This deduplicates retried sends, however
+    /// late the retry arrives.
     MessageRef, message_ref, decode_message_ref =
         [0x30 (id: ConversationId) (message: MessageIdHash) (device: DeviceId)];
-    /// An empty row which records that a message refers to an asset, until the message is deleted
-    /// or expires.
+    /// An empty row which records that a message refers to an asset. The row exists until the
+    /// message is deleted or expires.
     Attachment, attachment, decode_attachment =
         [0x38 (id: ConversationId) (asset: AssetId) (seq: Seq)];
 
     // The state of a user, which is loaded and cached as a whole, except for the entries of the
     // conversation list and their indexes (`user_state_ranges`).
 
-    /// An account. A group of the same name would have the same slot.
+    /// A user's account. A group with the same name as the user would be stored in the same slot.
     User, user, decode_user = [0x40 (user: &UserId) 0x00];
     /// A device's name and session.
     Device, device, decode_device = [0x40 (user: &UserId) 0x01 (device: DeviceId)];
@@ -110,10 +114,12 @@ keys! {
     /// An empty row that puts an entry into one of the list's indexes.
     ListIndex, list_index, decode_list_index =
         [0x40 (user: &UserId) 0x03 (index: ListIndex) (at: Timestamp) (id: ConversationId)];
-    /// An empty row for the last change of an entry, or for its removal.
+    /// An empty row whose key records the version of the conversation list at which an entry was
+    /// last changed or removed.
     ListChange, list_change, decode_list_change =
         [0x40 (user: &UserId) 0x04 (version: ListVersion) (id: ConversationId)];
-    /// An empty row for a summarised conversation in which a device has not confirmed everything.
+    /// An empty row which records that a device has not yet confirmed everything in a conversation
+    /// whose list entry has a summary.
     DeviceBacklog, device_backlog, decode_device_backlog =
         [0x40 (user: &UserId) 0x05 (device: DeviceId) (id: ConversationId)];
     /// An empty row that puts an entry into the list's index of one tag.
@@ -129,13 +135,15 @@ keys! {
     /// A push notification of a registration.
     PushNotification, push_notification, decode_push_notification =
         [0x40 (user: &UserId) 0x19 (push: PushId) (number: u64)];
-    /// The seq up to which a registration has notifications for a conversation.
+    /// The seq in a conversation up to which notifications have been created for a push
+    /// registration.
     PushMark, push_mark, decode_push_mark =
         [0x40 (user: &UserId) 0x1a (push: PushId) (id: ConversationId)];
-    /// A registration's dead letter.
+    /// A dead letter of a push registration: a notification that used up its attempts or its time.
     DeadLetter, dead_letter, decode_dead_letter =
         [0x40 (user: &UserId) 0x1b (push: PushId) (number: u64)];
-    /// The entry for the second user in the block list of the first.
+    /// An entry of a user's block list. `user` owns the list, and `other` is the user that the
+    /// entry is about.
     BlockListEntry, block_list_entry = [0x40 (user: &UserId) 0x20 (other: &UserId)];
 
     // Changes to messages.
@@ -144,14 +152,16 @@ keys! {
     Change, change, decode_change = [0x50 (id: ConversationId) 0x00 (number: ChangeNumber)];
     /// The edits, deletion and reactions of a message.
     MessagePatch, patch, decode_patch = [0x50 (id: ConversationId) 0x01 (seq: Seq)];
-    /// The current value of an edited field. It follows the rest of its message's patch.
+    /// The current value of an edited field. Its key sorts directly after the rest of the message's
+    /// patch.
     EditedField, edited_field = [0x50 (id: ConversationId) 0x01 (seq: Seq) (field: EditableField)];
-    /// The number of a device's change id. It deduplicates retried changes, without a time window.
+    /// Maps a device's change id to the change's number. This deduplicates retried changes, however
+    /// late the retry arrives.
     ChangeRef, change_ref, decode_change_ref =
         [0x50 (id: ConversationId) 0x02 (change: &MessageId) (device: DeviceId)];
 
-    /// An empty row which records that a message is in the thread of `root`, until it is deleted or
-    /// expires.
+    /// An empty row which records that a message is in the thread of `root`. The row exists until
+    /// the message is deleted or expires.
     Reply, reply, decode_reply = [0x50 (id: ConversationId) 0x03 (root: Seq) (seq: Seq)];
 
     // Assets and storage accounting.
@@ -170,22 +180,27 @@ keys! {
     PushUser, push_user, decode_push_user = [0x70 (user: &UserId)];
     /// The claim on a device's push address: the registration that holds it.
     PushClaim, push_claim, decode_push_claim = [0x71 (address: PushAddress)];
-    /// A conversation's retention period. One short scan of this index finds the few conversations
-    /// in a slot whose messages expire.
+    /// A conversation's retention period. These rows also serve as an index: one short scan of a
+    /// slot finds the few conversations whose messages expire.
     Retention, retention, decode_retention = [0x80 (id: ConversationId)];
-    /// The MLS group info, which a device needs to join an encrypted conversation. It is stored
-    /// apart from the state, which every message loads, and from the messages, which can expire.
+    /// The MLS group info, which a device needs to join an encrypted conversation.
+    ///
+    /// It is not part of the conversation's state, because that state is loaded for every message.
+    /// It is not stored with the messages either, because they can expire.
     GroupInfo, group_info, decode_group_info = [0x90 (id: ConversationId)];
-    /// A conversation's grant epoch, which rules out older asset grants. It can exist before the
-    /// conversation does, and only messages with attachments read it.
+    /// A conversation's grant epoch, which invalidates asset grants from earlier epochs. The row
+    /// can exist before the conversation does. It is read only for messages with attachments.
     GrantEpoch, grant_epoch, decode_grant_epoch = [0xa0 (id: ConversationId)];
-    /// The claim on all spellings of a lowercase user or group id: the spelling that holds it.
+    /// Records which spelling of a user or group id has claimed it. The key is the lowercase form,
+    /// so one claim covers the id in every letter case.
     NameClaim, name_claim, decode_name_claim = [0xa8 (lowercase: &UserId)];
     /// A user's avatar: the bytes of the image, without further encoding.
     Avatar, avatar = [0xb4 (user: &UserId)];
-    /// The application's data of a group. It is not in the head, which every message rewrites.
+    /// The application's custom data for a group. It has its own row, because the head is rewritten
+    /// for every message.
     GroupCustom, group_custom, decode_group_custom = [0xb8 (id: ConversationId)];
-    /// An entry of the index of the groups that are not deleted, by id, with the group's origin.
+    /// An entry of the index that lists all undeleted groups by id. Its value is the group's
+    /// origin.
     GroupName, group_name, decode_group_name = [0xb9 (group: &UserId)];
     /// An empty row in the index of a slot's groups by tag.
     GroupTag, group_tag, decode_group_tag = [0xba (entry: &TaggedGroup)];
@@ -205,16 +220,20 @@ keys! {
     OpenReports, open_reports = REPORTS_SLOT [0xcc (reporter: &UserId)];
     /// The number of the latest report.
     LastReport, last_report = REPORTS_SLOT [0xcd];
-    /// An empty row for a conversation that a user was in, and that left their list or never fitted
-    /// it. These rows are unbounded, and serve to clean up ended devices and deleted users.
+    /// An empty row for a conversation that a user was in, but that was removed from their list or
+    /// never fit into it.
+    ///
+    /// The cleanup after an ended device or a deleted user finds such conversations through these
+    /// rows. There is no limit on their number.
     FormerListEntry, former_list_entry, decode_former_list_entry = [0xd0 (user: &UserId) (id: ConversationId)];
     /// An entry of the index of users with pending cleanup. Its value is empty.
     PendingCleanup, pending_cleanup, decode_pending_cleanup = [0xd1 (user: &UserId)];
-    /// A conversation's last report of a [`Key::Usage`] to the user's shard.
+    /// The last [`Key::Usage`] that a conversation reported to the user's shard.
     UsageReport, usage_report = [0xd8 (user: &UserId) (id: ConversationId)];
     /// The state of a user's key backup.
     KeyBackup, key_backup = [0xe8 (user: &UserId) 0x00];
-    /// The data of an entry of a user's key backup, by generation. These rows are unbounded.
+    /// The data of an entry of a user's key backup. The key includes the backup's generation. There
+    /// is no limit on the number of these rows.
     KeyBackupEntry, key_backup_entry =
         [0xe8 (user: &UserId) 0x01 (generation: u64) (entry: &BackupEntryId)];
 
@@ -226,7 +245,8 @@ keys! {
     Outbox, outbox, decode_outbox = RESERVED [0x02 (group: GroupId) (number: u64)];
     /// A staged row of an incoming snapshot, with the key that it will be installed under.
     Staging, staging = RESERVED [0x03 (group: GroupId) (key: &[u8])];
-    /// The marker that a snapshot is completely staged, so its installation rolls forward.
+    /// Marks a snapshot as completely staged. If the installation is interrupted after this row is
+    /// written, it is resumed and completed instead of being discarded.
     Installing, installing, decode_installing = RESERVED [0x04 (group: GroupId)];
     /// The cluster config, the first row of the metadata group (group 0).
     ClusterConfig, cluster_config = RESERVED [0x05];
@@ -234,7 +254,7 @@ keys! {
     Scrub, scrub = RESERVED [0x06];
     /// An audit record. It belongs to the metadata group (group 0).
     Audit, audit, decode_audit = RESERVED [0x07 (id: AuditId)];
-    /// The feed events of one log entry, under the number of the last of them.
+    /// The feed events of one log entry. The key has the number of the last of these events.
     Feed, feed, decode_feed = RESERVED [0x08 (group: GroupId) (number: u64)];
 }
 
@@ -248,7 +268,8 @@ pub fn decode_staging(key: &[u8]) -> Result<(GroupId, &[u8]), DecodeError> {
     Ok((layout.decode::<GroupId>(group)?, final_key.bytes))
 }
 
-/// A group and one of its tags. As a key it is in the group's slot, but sorts by the tag first.
+/// A group and one of its tags. Its key is in the group's slot. Within that slot, keys sort by tag
+/// first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaggedGroup {
     /// The tag.

@@ -1,35 +1,39 @@
 //! The binary wire formats and the storage formats. Keeping them in one crate makes every format
 //! change deliberate.
 //!
-//! `chat` and `cluster-config` say what a value means, and `transport`, `raft` and `store` move bytes
-//! that they do not understand. This crate converts between the two. The JSON that clients see is in
-//! `api-types`.
+//! `chat` and `cluster-config` say what a value means, and `transport`, `raft` and `store` move
+//! bytes that they do not understand. This crate converts between the two. The JSON that clients
+//! see is in `api-types`.
 //!
 //! # The forms of one message
 //!
 //! 1. A client sends it in a protobuf *frame* ([`frame`]).
-//! 2. The node encodes it as a [`Command`], and forwards that to the shard's leader if it is another
-//!    node ([`peer`]).
-//! 3. The leader puts several commands and its own time into one Raft log *entry* ([`encode_entry`]).
-//! 4. Every replica applies the entry and stores *rows* ([`row`]) under *keys* ([`keys`]). A key starts
-//!    with its slot, so a shard is a range of keys and splits without moving data.
+//! 2. The node encodes it as a [`Command`], and, if another node leads the shard, forwards the
+//!    command to that leader ([`peer`]).
+//! 3. The leader puts several commands and its own time into one Raft log *entry*
+//!    ([`encode_entry`]).
+//! 4. Every replica applies the entry and stores *rows* ([`row`]) under *keys* ([`keys`]). A key
+//!    starts with its *slot*, the hash bucket that the row belongs to. A shard is a range of slots
+//!    and therefore a range of keys, so it can be split without moving data.
 //! 5. The *outcome* goes back to the node that proposed the command ([`encode_outcome`]). A refusal
 //!    reaches the client as a [`Problem`], whose code is the same in every protocol.
 //!
-//! Group 0 has its own commands and state ([`cluster`]), and a [`backup`] holds rows and entries in
-//! chunks.
+//! The metadata group (Raft group 0) has its own commands and state ([`cluster`]), and a [`backup`]
+//! holds rows and entries in chunks.
 //!
 //! # Changing a format
 //!
-//! [`frames`], [`log`], [`rows`] and [`peer`] are generated from the protobuf files in `schema/`. Add a
-//! field there, and convert it in the module that encodes the value. A new key is one entry of the
-//! table in [`keys`]. The files in `golden/` pin the bytes of every format.
+//! [`frames`], [`log`], [`rows`] and [`peer`] are generated from the protobuf files in `schema/`.
+//! Add a field there, and convert it in the module that encodes the value. To add a new kind of
+//! key, add one entry to the table in [`keys`]. The files in `golden/` record the expected bytes of
+//! every format.
 //!
 //! # Invariants
 //!
 //! * Decoding is strict and never panics. A [`DecodeError`] names the invalid field.
-//! * Outside JSON is parsed only through [`json`], which bounds its depth.
-//! * MLS messages pass the limits in [`mls`] before a library decodes them.
+//! * JSON from outside sources is parsed only through [`json`], which limits how deeply it may
+//!   nest.
+//! * MLS messages are checked against the limits in [`mls`] before a library decodes them.
 
 mod adder;
 #[cfg(test)]

@@ -1,21 +1,23 @@
 //! Limits on MLS messages, checked in one pass over the bytes before an MLS library decodes them.
 //!
-//! A library's work follows the counts and indexes in a message, not its size: a blank node of a
-//! tree takes one byte. Nodes and clients therefore apply the rules in
-//! `docs/reference/end-to-end-encryption.md` first. Section numbers are those of RFC 9420.
+//! The work that a library does depends on the counts and indexes in a message, not on its size.
+//! For example, a blank node of a tree takes only one byte. Nodes and clients therefore apply the
+//! rules in `docs/reference/end-to-end-encryption.md` first. Section numbers are those of RFC 9420.
 
 use chat::limits::{HANDSHAKE_BYTES_MAX, KEY_PACKAGE_BYTES_MAX};
 
 const TREE_DEPTH_MAX: usize = 11;
-/// Maximum number of leaves of a tree, blank ones included. No more devices fit in a handshake.
+/// Maximum number of leaves of a tree, blank ones included. A handshake cannot hold more devices
+/// than this.
 pub const LEAVES_MAX: usize = 1 << TREE_DEPTH_MAX;
-/// Entries of a list of capabilities or extensions.
+/// Maximum number of entries in a list of capabilities or extensions.
 const LIST_ENTRIES_MAX: usize = 64;
-/// The group context is hashed once for each recipient of a commit.
+/// Maximum size of the group context's extensions. It is small because the group context is hashed
+/// once for each recipient of a commit.
 const CONTEXT_EXTENSIONS_BYTES_MAX: usize = 256;
-/// An encrypted path secret, or the encrypted secrets of a new member.
+/// Maximum size of an encrypted path secret, or of the encrypted secrets of a new member.
 const SECRET_BYTES_MAX: usize = 128;
-/// A public key, a hash or a group id.
+/// Maximum size of a public key, a hash or a group id.
 const KEY_BYTES_MAX: usize = 32;
 
 const NODE_LEAF: u64 = 1;
@@ -112,14 +114,14 @@ impl<'a> Reader<'a> {
         Ok(self.take(bytes)?.iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte)))
     }
 
-    /// The presence flag of an optional value (2.1.1).
+    /// Reads the presence flag of an optional value (section 2.1.1).
     fn is_present(&mut self) -> Result<bool> {
         let flag = self.integer(1)?;
         ensure(flag <= 1, WELL_FORMED)?;
         Ok(flag == 1)
     }
 
-    /// A variable-length vector (2.1.2).
+    /// Reads a variable-length vector (section 2.1.2).
     fn vector(&mut self) -> Result<Reader<'a>> {
         self.vector_up_to(HANDSHAKE_BYTES_MAX)
     }
@@ -138,7 +140,8 @@ impl<'a> Reader<'a> {
         self.vector_up_to(KEY_BYTES_MAX).map(drop)
     }
 
-    /// Reads the remaining bytes as at most `count_max` items.
+    /// Calls `read` for one item after another until no bytes remain. Fails if there are more than
+    /// `count_max` items.
     fn each(mut self, count_max: usize, mut read: impl FnMut(&mut Self) -> Result) -> Result {
         for _ in 0..count_max {
             if self.rest.is_empty() {
@@ -159,7 +162,7 @@ fn group_and_epoch(reader: &mut Reader<'_>) -> Result {
     ensure(reader.integer(8)? < 1 << 53, "must have an epoch below 2^53")
 }
 
-/// Section 12.4.3.
+/// Checks a `GroupInfo` (section 12.4.3).
 fn group_info(reader: &mut Reader<'_>) -> Result {
     reader.take(4)?; // version, cipher_suite
     group_and_epoch(reader)?;
@@ -172,7 +175,10 @@ fn group_info(reader: &mut Reader<'_>) -> Result {
     reader.vector().map(drop) // signature
 }
 
-/// A tree has leaves, which have extensions: a tree among those would nest without end.
+/// Checks a list of extensions. It may contain one ratchet tree, and only if `allows_tree` is set.
+///
+/// The leaves of a tree have extensions too, so allowing a tree everywhere would permit unbounded
+/// nesting.
 fn extensions(list: Reader<'_>, mut allows_tree: bool) -> Result {
     list.each(LIST_ENTRIES_MAX, |extension| {
         let extension_type = extension.integer(2)?;
@@ -187,7 +193,7 @@ fn extensions(list: Reader<'_>, mut allows_tree: bool) -> Result {
     })
 }
 
-/// Section 12.4.3.3.
+/// Checks a ratchet tree (section 12.4.3.3).
 fn ratchet_tree(nodes: Reader<'_>) -> Result {
     let mut is_member = Vec::new();
     let mut unmerged = Vec::new();
@@ -210,11 +216,13 @@ fn ratchet_tree(nodes: Reader<'_>) -> Result {
     ensure(are_members, "must list no blank leaf as unmerged")
 }
 
-/// Section 7.1. Appends the node indexes of the unmerged leaves to `unmerged`.
+/// Checks a `ParentNode` (section 7.1), and appends the node indexes of its unmerged leaves to
+/// `unmerged`.
 fn parent_node(reader: &mut Reader<'_>, index: usize, unmerged: &mut Vec<usize>) -> Result {
     reader.key()?; // encryption_key
     reader.key()?; // parent_hash
-    // The descendants of a node are its neighbours in the array.
+    // In the array form of the tree, a node's descendants are the `reach` entries on either side of
+    // it.
     let reach = (1 << index.trailing_ones()) - 1;
     let mut lowest = index - reach;
     reader.vector()?.each(LEAVES_MAX, |entry| {
@@ -229,7 +237,7 @@ fn parent_node(reader: &mut Reader<'_>, index: usize, unmerged: &mut Vec<usize>)
     })
 }
 
-/// Section 7.2.
+/// Checks a `LeafNode` (section 7.2).
 fn leaf_node(reader: &mut Reader<'_>) -> Result {
     let before = reader.rest.len();
     reader.key()?; // encryption_key
@@ -250,7 +258,7 @@ fn leaf_node(reader: &mut Reader<'_>) -> Result {
     ensure(size <= KEY_PACKAGE_BYTES_MAX, "must have no leaf that is larger than a key package")
 }
 
-/// Section 10.
+/// Checks a `KeyPackage` (section 10).
 fn key_package(reader: &mut Reader<'_>) -> Result {
     reader.take(4)?; // version, cipher_suite
     reader.key()?; // init_key
@@ -265,7 +273,7 @@ fn leaf_index(reader: &mut Reader<'_>) -> Result<usize> {
     Ok(index)
 }
 
-/// Sections 6.2 and 12.4.
+/// Checks a `PublicMessage` that contains a `Commit` (sections 6.2 and 12.4).
 fn commit(reader: &mut Reader<'_>) -> Result {
     group_and_epoch(reader)?;
     let sender = reader.integer(1)?;
@@ -292,7 +300,7 @@ fn commit(reader: &mut Reader<'_>) -> Result {
     Ok(())
 }
 
-/// Section 12.1.
+/// Checks a `Proposal` (section 12.1).
 fn proposal(reader: &mut Reader<'_>, sender: u64) -> Result {
     ensure(reader.integer(1)? == PROPOSAL_BY_VALUE, "must include its proposals by value")?;
     match reader.integer(2)? {
@@ -308,7 +316,7 @@ fn hpke_ciphertext(reader: &mut Reader<'_>) -> Result {
     reader.vector_up_to(SECRET_BYTES_MAX).map(drop)
 }
 
-/// Section 12.4.3.1.
+/// Checks a `Welcome` (section 12.4.3.1).
 fn welcome(reader: &mut Reader<'_>) -> Result {
     reader.take(2)?; // cipher_suite
     reader.vector()?.each(LEAVES_MAX, |secrets| {
@@ -318,7 +326,8 @@ fn welcome(reader: &mut Reader<'_>) -> Result {
     reader.vector().map(drop) // encrypted_group_info
 }
 
-/// Section 6.3. An encrypted commit would escape the checks above.
+/// Checks a `PrivateMessage` (section 6.3). Only application data is accepted, because an encrypted
+/// commit would bypass the checks above.
 fn application_message(reader: &mut Reader<'_>) -> Result {
     group_and_epoch(reader)?;
     ensure(reader.integer(1)? == CONTENT_APPLICATION, "must contain application data")?;

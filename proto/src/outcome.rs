@@ -1,5 +1,5 @@
-//! Encoding of the state machine's response to a command. The leader returns it over the forward
-//! lane to the node that forwarded the command.
+//! Encoding of the state machine's response to a command. If another node forwarded the command,
+//! the leader sends the response back to it on the stream for forwarded requests.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ pub fn encode_outcome_with_cost(outcome: &Outcome, cost: Duration) -> Bytes {
     encode_outcome_with_wake(outcome, cost, None)
 }
 
-/// Like [`encode_outcome_with_cost`], with the list entries that the proposer should wake.
+/// Like [`encode_outcome_with_cost`], but also encodes the dormant list entries that the proposer
+/// should wake.
 pub fn encode_outcome_with_wake(outcome: &Outcome, cost: Duration, wake: Option<&Wake>) -> Bytes {
     let cost_ns = u64::try_from(cost.as_nanos()).unwrap_or(u64::MAX);
     let wire = match outcome {
@@ -56,8 +57,8 @@ pub fn encode_outcome_with_wake(outcome: &Outcome, cost: Duration, wake: Option<
     log::Outcome { outcome: Some(wire), cost_ns, wake }.encode_to_vec().into()
 }
 
-/// Returns the list entries to wake in the response to one command: `None` if it names none, or is
-/// malformed.
+/// Decodes from the response to one command which list entries to wake. Returns `None` if the
+/// response names no entries or is malformed.
 pub fn decode_wake(bytes: &[u8]) -> Option<Wake> {
     let wake = log::Outcome::decode(bytes).ok()?.wake?;
     Some(Wake {
@@ -73,7 +74,8 @@ pub fn decode_receipt_wakes(bytes: Bytes) -> Vec<Wake> {
     outcomes.iter().filter_map(|outcome| decode_wake(outcome)).collect()
 }
 
-/// Returns the cost in the response to one command: zero if it has none, or is malformed.
+/// Decodes from the response to one command the CPU time that its proposer is charged. Returns zero
+/// if the response has no cost or is malformed.
 pub fn decode_cost(bytes: &[u8]) -> Duration {
     Duration::from_nanos(log::Outcome::decode(bytes).map_or(0, |outcome| outcome.cost_ns))
 }
@@ -90,7 +92,7 @@ pub enum CommandResponse {
     Unreadable,
 }
 
-/// The code of the refusal that stands for [`CommandResponse::Unreadable`].
+/// On the wire, [`CommandResponse::Unreadable`] is encoded as a refusal with this code.
 const UNREADABLE: &str = "unreadable";
 
 /// Encodes [`CommandResponse::Unreadable`].
@@ -121,13 +123,14 @@ pub fn decode_command_response(bytes: &[u8]) -> Result<CommandResponse, DecodeEr
     }
 }
 
-/// Encodes the response to [`Command::Receipts`](crate::Command::Receipts) from those to its parts.
+/// Encodes the response to [`Command::Receipts`](crate::Command::Receipts), given the encoded
+/// response to each receipt in it.
 pub fn encode_receipt_responses(outcomes: Vec<Bytes>) -> Bytes {
     log::ReceiptOutcomes { outcomes }.encode_to_vec().into()
 }
 
-/// Decodes the response to [`Command::Receipts`](crate::Command::Receipts): one for each receipt,
-/// with its cost.
+/// Decodes the response to [`Command::Receipts`](crate::Command::Receipts). Returns a response and
+/// a CPU cost for each receipt.
 ///
 /// # Errors
 /// As [`decode_command_response`].
@@ -143,7 +146,8 @@ pub fn decode_receipt_responses(
 /// Decodes a response that must be an outcome.
 ///
 /// # Errors
-/// [`DecodeError`] if `bytes` is malformed, has an unknown code, or is another response.
+/// [`DecodeError`] if `bytes` is malformed, has an unknown code, or is a response other than an
+/// outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
     match decode_command_response(bytes)? {
         CommandResponse::Outcome(outcome) => Ok(outcome),

@@ -28,7 +28,8 @@ pub struct Problem {
     /// How long the client should wait before it retries.
     pub retry_after: Option<Duration>,
     /// A code-specific number: the next order number for `out_of_order`, the last seq for
-    /// `beyond_end`, the limit for the `too_…` codes, the line from 1 for `invalid_line`.
+    /// `beyond_end`, the limit for the `too_…` codes, and the 1-based line number for
+    /// `invalid_line`.
     pub expected: Option<u64>,
     /// For `invalid_request` and `invalid_line`, the field that is invalid.
     pub field: Option<String>,

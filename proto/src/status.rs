@@ -1,4 +1,5 @@
-//! How far a message has reached the other members of its conversation.
+//! The delivery status of a message: whether the other members of its conversation have received
+//! and read it.
 
 /// The delivery status of a message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -1,16 +1,18 @@
-//! The limit on a grapheme cluster (UAX #29), which is what a reader sees as one character.
+//! Limits the length of a grapheme cluster (UAX #29), which is what a reader sees as one character.
 //!
 //! A browser takes up to cubic time to lay out a cluster, whether it is made of combining marks,
-//! skin tones or joined emoji. Nodes check the limit before they propose, and never when they apply,
-//! because the result depends on the version of Unicode. `clients/typescript/src/text.ts` has the
-//! same rule.
+//! skin tones or joined emoji. Nodes check the limit before they propose a command. They never
+//! check it when they apply one, because the result depends on the version of Unicode.
+//! `clients/typescript/src/text.ts` has the same rule.
 
 use unicode_segmentation::UnicodeSegmentation as _;
 
 use crate::{Problem, ProblemCode};
 
-/// Fits a letter with the 30 marks of stream-safe text (UAX #15, section 13). The longest emoji has
-/// 10 code points.
+/// Maximum number of code points in a grapheme cluster.
+///
+/// This is enough for a letter with 30 combining marks, the most that stream-safe text allows (UAX
+/// #15, section 13). The longest emoji has 10 code points.
 pub const GRAPHEME_CODE_POINTS_MAX: usize = 32;
 
 /// Checks the text of the request field `field`.
@@ -47,8 +49,9 @@ pub fn limit_graphemes(text: String) -> String {
 }
 
 fn has_long_grapheme(text: &str) -> bool {
-    // A cluster has at most one ASCII character, apart from CR LF, and every other character has at
-    // least two bytes. So most text needs no segmentation.
+    // Apart from CR LF, a cluster has at most one ASCII character, and every other character takes
+    // at least two bytes. A cluster that is too long therefore contains a long run of non-ASCII
+    // bytes. Most text has no such run, and need not be split into clusters.
     !text.is_ascii()
         && text.as_bytes().split(u8::is_ascii).any(|run| run.len() >= GRAPHEME_CODE_POINTS_MAX)
         && text.graphemes(true).any(is_too_long)

@@ -1,7 +1,8 @@
-//! Converts the rows of version 0.1 (decision 0094).
+//! Converts the rows of version 0.1 to the current format (decision 0094).
 //!
-//! Replicas may have stopped at different log indexes. So converting and then applying an entry of
-//! 0.1 must give the same bytes as applying it with 0.1 and then converting.
+//! Replicas may have stopped at different log indexes, so one may apply a log entry before the
+//! conversion and another after it. Both orders must give the same bytes: converting and then
+//! applying an entry of 0.1, or applying it with 0.1 and then converting.
 //!
 //! | Row of 0.1 | Becomes |
 //! | --- | --- |
@@ -24,17 +25,19 @@ use crate::keys::{self, EditableField, Key};
 use crate::row::{self, Activity, MessageRef, StoredChange};
 use crate::{DecodeError, convert};
 
-/// Converts all rows of a node or of a shard, which it must be given in ascending order of key.
+/// Converts all rows of a node or of a shard. The caller must pass the rows in ascending key order.
 ///
-/// It remembers three seqs for each conversation of the current slot. Rows need not be consistent with
-/// each other: those of a half-installed snapshot or a half-deleted slot are converted too.
+/// The converter remembers three seqs for each conversation of the current slot. Rows need not be
+/// consistent with each other: those of a half-installed snapshot or a half-deleted slot are
+/// converted too.
 #[derive(Debug, Default)]
 pub struct RowConverter {
     /// The Raft group whose staged snapshot is being converted, if any.
     staged_for: Option<GroupId>,
-    /// The conversations of one slot.
+    /// The seqs remembered from the head of each conversation in the current slot.
     heads: BTreeMap<ConversationId, HeadSeqs>,
-    /// The block of the unread index that the last message went into, with its key.
+    /// The unfinished block of the unread index to which the last message was added, with the
+    /// block's key.
     block: Option<(Bytes, UnreadBlock)>,
 }
 
@@ -47,8 +50,8 @@ struct HeadSeqs {
 }
 
 impl RowConverter {
-    /// Returns the rows that replace one row. They are in its slot or staged snapshot, but may sort
-    /// before earlier results.
+    /// Returns the rows that replace one row. They are in the same slot or staged snapshot as that
+    /// row, but may sort before rows that earlier calls returned.
     ///
     /// # Errors
     /// If a row that has to be converted is malformed.
@@ -72,7 +75,8 @@ impl RowConverter {
         key: Bytes,
         value: Bytes,
     ) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
-        // A `Key::MessageRef`, whose form of 0.1 no longer parses.
+        // This is a `Key::MessageRef`. It is matched by hand, because `keys::parse` no longer
+        // accepts the layout of version 0.1.
         if let [high, low, 0x30, rest @ ..] = &key[..] {
             return Ok(vec![self.convert_message_ref([*high, *low], rest, &value)?]);
         }
@@ -122,7 +126,8 @@ impl RowConverter {
         })
     }
 
-    /// Adds a message to the unread index. Returns the row of its block if that is now complete.
+    /// Adds a message to its block of the unread index. Returns the block's row if this message
+    /// completes the block.
     fn index_message(&mut self, message: &Message) -> Option<(Bytes, Bytes)> {
         let &Message { conversation: id, seq, .. } = message;
         let head = self.heads.get(&id).filter(|head| head.imported < seq && seq <= head.last)?;
@@ -138,7 +143,8 @@ impl RowConverter {
         Some((key, row::encode_unread_block(block)?))
     }
 
-    /// `fields` are the rest of the conversation id, the message id, a zero byte and the device.
+    /// Converts a row of the message id index. `fields` is the old key after its slot and kind
+    /// byte: the rest of the conversation id, the message id, a zero byte and the device.
     fn convert_message_ref(
         &self,
         slot: [u8; 2],
@@ -155,7 +161,9 @@ impl RowConverter {
             .map_err(DecodeError::for_field(FIELD))?;
         let hash = MessageIdHash::new(id, &convert::message_id(FIELD, message_id)?);
         let key = keys::message_ref(id, hash, DeviceId(u64::from_be_bytes(*device)));
-        // Every value of 0.1 has the fields of an expired message.
+        // Version 0.1 stored the seq, time and order number in every entry. The current format
+        // stores all three only for expired messages, so keep only the seq if the message has not
+        // expired.
         let mut message_ref = row::decode_message_ref(value)?;
         if message_ref.seq() > self.expired_up_to(id) {
             message_ref = MessageRef::Stored(message_ref.seq());

@@ -7,8 +7,10 @@
 use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-/// Converts a buffer to `Bytes` without spare capacity, which `Bytes` would need a second
-/// allocation to track. The allocator can trim up to half of a buffer in place.
+/// Converts a buffer to `Bytes` after dropping its spare capacity.
+///
+/// If spare capacity remained, `Bytes` would need a second allocation to track it. Dropping it is
+/// cheap, because the allocator can trim up to half of a buffer in place.
 pub(crate) fn shrink_to_bytes(out: Vec<u8>) -> Bytes {
     out.into_boxed_slice().into()
 }
@@ -65,8 +67,9 @@ pub(crate) fn nested(out: &mut Vec<u8>, tag: u32, fill: impl FnOnce(&mut Vec<u8>
     out.push(0);
     fill(out);
     let mut length = out.len() - at - 1;
-    // Backfill the length as a varint. One byte was reserved, so each further byte shifts the
-    // content; that usually happens at most once.
+    // Write the length as a varint in front of the content. Only one byte was reserved for it, so
+    // each further byte of the varint shifts the content. Usually the content is shifted at most
+    // once.
     while length >= 0x80 {
         out[at] = (length & 0x7f) as u8 | 0x80;
         length >>= 7;

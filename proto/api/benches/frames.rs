@@ -1,4 +1,5 @@
-//! Measures the parsing and encoding of JSON frames, which every message on such a connection needs.
+//! Benchmarks the parsing and encoding of JSON frames. Every message on a JSON connection goes
+//! through both.
 
 use api_types::frames::{self, server};
 use api_types::messages::Message;

@@ -56,7 +56,8 @@ pub struct SessionTokens {
     pub device_id: DeviceId,
     /// The bearer token for requests and connections.
     pub access_token: String,
-    /// Can be exchanged for new tokens until its successor is used.
+    /// The token that can be exchanged for new tokens. It stays valid until the refresh token that
+    /// replaces it is first used.
     pub refresh_token: String,
     /// When the access token expires.
     pub expires_at: DateTime,
@@ -83,7 +84,7 @@ pub struct Session {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionList {
-    /// The user whom the request's token names. Nodes before version 0.3 leave it out.
+    /// The user whom the request's token belongs to. Nodes before version 0.3 omit it.
     #[schema(nullable = false)]
     pub user_id: Option<Name>,
     /// One session per device, oldest first.

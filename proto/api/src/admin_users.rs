@@ -19,13 +19,13 @@ pub struct PutUserRequest {
     #[schema(value_type = Option<Custom>)]
     pub custom: Option<Option<Custom>>,
     /// A password to sign in with: at least 8 characters and at most 1024 bytes. Setting it here
-    /// ends no session.
+    /// does not end the user's existing sessions.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = Password, min_length = 8)]
     pub password: Option<Option<String>>,
 }
 
-/// Tells a field that is `null` from one that is absent.
+/// Distinguishes a field that is `null` from one that is absent.
 pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {

@@ -1,5 +1,8 @@
-//! File uploads and downloads. Bodies are streamed and headers are parsed as HTTP and tus define
-//! them, so the types for those only describe them in the OpenAPI document.
+//! File uploads and downloads.
+//!
+//! The server streams the bodies, and parses the headers as HTTP and the tus protocol define them.
+//! It does not use this module's types for bodies and headers to do so. They exist only to describe
+//! the bodies and headers in the OpenAPI document.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -126,8 +129,8 @@ pub struct AppendUploadHeaders {
     pub upload_checksum: Option<String>,
 }
 
-/// Returns the media type of `image`, if it starts with the signature of a format that avatars and link
-/// previews may have: PNG, JPEG or WebP.
+/// Returns the media type of `image` if its first bytes identify it as PNG, JPEG or WebP. These are
+/// the formats that avatars and link previews may have.
 pub fn image_media_type(image: &[u8]) -> Option<&'static str> {
     if image.starts_with(b"\x89PNG\r\n\x1a\n") {
         Some("image/png")

@@ -8,8 +8,8 @@ use crate::groups::Role;
 use crate::retention::Retention;
 use crate::scalars::{CanonicalId, ChangeId, ConversationId, Custom, DateTime, Name};
 
-/// Edits a message. It changes the fields that it names, and at least one is required. Another field
-/// of a message, such as `replyTo`, is refused.
+/// Edits a message. Only the fields in the request are changed, and at least one is required. A
+/// request with any other message field, such as `replyTo`, is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EditMessageRequest {
@@ -30,7 +30,7 @@ pub struct EditMessageRequest {
 }
 
 impl EditMessageRequest {
-    /// The fields of a message that a sender sets and that no edit can change.
+    /// The fields that a sender sets when sending a message, and that no edit can change.
     pub const FIXED_FIELDS: [&str; 14] = [
         "attachment",
         "attachmentURI",
@@ -124,7 +124,8 @@ pub enum ChangeKind {
     Updated,
     /// A message was pinned.
     Pinned,
-    /// A message was unpinned. Deleting a message also unpins it, without such a change.
+    /// A message was unpinned. Deleting a message also unpins it, but records no change of this
+    /// kind.
     Unpinned,
 }
 
@@ -139,7 +140,7 @@ pub struct Change {
     pub change: u64,
     /// What was changed.
     pub kind: ChangeKind,
-    /// Who made the change. The group's own id stands for the application's backend.
+    /// Who made the change. If the application's backend made it, this is the group's own id.
     pub by: Name,
     /// When the change was applied.
     pub timestamp: DateTime,
@@ -151,15 +152,16 @@ pub struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub canonical_id: Option<CanonicalId>,
-    /// For kind `edited`; absent if the message has since been deleted.
+    /// For kind `edited`: the message's text. Absent if the message has since been deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 65536, nullable = false)]
     pub message_text: Option<String>,
-    /// For kind `edited`, if it replaced the application's data; null if it removed it.
+    /// For kind `edited`: the new application data, if the edit replaced it. Null if the edit
+    /// removed it.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Custom>)]
     pub custom: Option<Option<Custom>>,
-    /// For kind `edited`, if it replaced the mentions.
+    /// For kind `edited`: the new mentions, if the edit replaced them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 64, nullable = false)]
     pub mentions: Option<Vec<Name>>,

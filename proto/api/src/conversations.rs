@@ -112,7 +112,7 @@ pub struct Conversation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub member_count: Option<usize>,
-    /// The members besides the caller; only of a group of up to four.
+    /// The members other than the caller. Present only for a group of up to four members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 3, nullable = false)]
     pub other_members: Option<Vec<Name>>,
@@ -127,12 +127,12 @@ pub struct Conversation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub avatar: Option<String>,
-    /// What the caller may do here now, after their permissions and the cluster's policies. Later
-    /// versions may add names.
+    /// What the caller may currently do in this conversation, given their permissions and the
+    /// cluster's policies. Later versions may add names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub capabilities: Option<Vec<PermissionName>>,
-    /// Who may post; only of a channel.
+    /// Who may post. Present only for a channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub posting: Option<crate::groups::Posting>,
@@ -151,13 +151,17 @@ pub struct Conversation {
     /// True if the count stopped at a limit, so that there may be more.
     #[serde(default)]
     pub unread_capped: bool,
-    /// How many of the counted unread messages mention the caller. With `notifications` set to `mentions`, the
-    /// newest 16,000 or so unread messages are searched. Always 0 if encrypted.
+    /// How many of the counted unread messages mention the caller. Always 0 if the conversation is
+    /// encrypted.
+    ///
+    /// If `notifications` is `mentions`, about the newest 16,000 unread messages are searched.
     #[serde(default)]
     pub mentions: u64,
-    /// The users that a row shows, without their `custom` data: the other user of a direct
-    /// conversation, `otherMembers`, the sender of `lastMessage`, and up to four that it mentions. A user whose shard is
-    /// unavailable is missing.
+    /// The profiles needed to show this conversation in a list, without their `custom` data.
+    ///
+    /// These are the profiles of the other user of a direct conversation, of `otherMembers`, of the
+    /// sender of `lastMessage`, and of up to four users whom `lastMessage` mentions. A profile is
+    /// missing if its user's shard is unavailable.
     #[serde(default)]
     #[schema(max_items = 8)]
     pub profiles: Vec<Profile>,
@@ -180,7 +184,8 @@ pub struct Conversation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub cleared_up_to: Option<u64>,
-    /// Present and true if the list leaves the conversation out, because nobody has written since then.
+    /// Present and true if the list omits the conversation, because the caller has deleted it for
+    /// themselves and nobody has written in it since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
     /// The sequences of the pinned messages that the caller can see, ascending; absent if there are none.
@@ -191,8 +196,8 @@ pub struct Conversation {
     pub delivered: u64,
     /// The caller has read the messages up to this sequence.
     pub read: u64,
-    /// The messages that another member could not decrypt, as at most 32 ascending ranges. They are
-    /// delivered but not read, even if a later message is read.
+    /// The messages that another member could not decrypt, as at most 32 ascending ranges. These
+    /// messages count as delivered but not as read, even if that member has read a later message.
     #[serde(default)]
     pub unreadable: Vec<SequenceRange>,
     /// True if end-to-end encrypted; plaintext messages are then rejected.
@@ -228,7 +233,8 @@ pub struct UnavailableConversation {
     pub archived: bool,
 }
 
-/// The caller's unread messages, as far as each conversation's notification level counts them.
+/// The caller's unread messages in all conversations. Each conversation's notification level
+/// determines which of its messages count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnreadTotal {
     /// The sum of `unread` over the conversations at level `all`, and of `mentions` over those at level `mentions`.
@@ -268,9 +274,12 @@ pub struct ConversationQuery {
     pub encrypted: Option<bool>,
     /// Only the groups that have this tag.
     pub tag: Option<String>,
-    /// Only the conversations in whose name each of these words starts a word, whatever its case and
-    /// accents. The name is that of the group, or of the other user. A group that is managed or has no
-    /// name also has those of its `otherMembers`. One request searches about 8,000 conversations.
+    /// Searches by name. A conversation matches if each word of the query is the start of a word in
+    /// its name, ignoring case and accents.
+    ///
+    /// The name is that of the group, or of the other user. A group that is managed or has no name
+    /// also matches by the names of its `otherMembers`. One request searches about 8,000
+    /// conversations.
     #[param(max_length = 256)]
     pub q: Option<String>,
 }
@@ -285,26 +294,38 @@ pub struct ConversationPage {
     /// if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unavailable: Vec<UnavailableConversation>,
-    /// Present and true only during an upgrade from version 0.2, if recently active conversations may be missing
-    /// although `unavailable` does not name them. The changes since `token` will include them.
+    /// Present and true if recently active conversations may be missing although they are not
+    /// listed in `unavailable`.
+    ///
+    /// This happens only during an upgrade from version 0.2. The changes since `token` will include
+    /// those conversations.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
-    /// Conversations that the caller has deleted for themselves, and in which nobody has written since; absent if
-    /// there are none. Only two requests return them. With `since`, they tell a device what to discard. With
-    /// `encrypted=true`, they let a new device join, so that it can decrypt the next message.
+    /// Conversations that the caller has deleted for themselves, and in which nobody has written
+    /// since; absent if there are none.
+    ///
+    /// Only two kinds of request return them. A request with `since` returns them so that a device
+    /// knows what to discard. A request with `encrypted=true` returns them so that a new device can
+    /// join them, and can then decrypt the next message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 100)]
     pub hidden: Vec<Conversation>,
-    /// With `since`: the conversations that the list no longer has. The caller has left them, unless they are
-    /// also in `hidden`. Otherwise empty.
+    /// In a request with `since`: the conversations that are no longer in the list. Empty without
+    /// `since`.
+    ///
+    /// If one of them is also in `hidden`, the caller has only deleted it for themselves. Otherwise
+    /// the caller has left it.
     #[serde(default)]
     pub removed: Vec<ConversationId>,
     /// The `after` of the next page; null at the end. With a filter, a page before the end may be short
     /// or empty.
     #[schema(pattern = "^[0-9A-Za-z_-]+$", required)]
     pub next_after: Option<String>,
-    /// The `since` that selects the later changes. Of a list's pages, keep the first one's; of pages of
-    /// changes, the last one's. With `consistency=local` it is already too old.
+    /// Pass this as `since` to get the changes after this response.
+    ///
+    /// When paging through the list, keep the token of the first page. When paging through changes,
+    /// keep the token of the last page. A request with `consistency=local` returns a token that has
+    /// already expired, so it cannot be used.
     #[serde(default)]
     #[schema(pattern = "^[0-9A-Za-z_-]+$", required)]
     pub token: String,

@@ -21,7 +21,8 @@ pub struct EncryptedContent {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub handshake: Option<Handshake>,
-    /// Triggers no push notification and is not unread. Clients set it for edits and reactions.
+    /// If true, the message triggers no push notification and does not count as unread. Clients set
+    /// it for edits and reactions.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub silent: Option<bool>,
@@ -56,7 +57,8 @@ pub struct Handshake {
     pub welcome: Base64,
     /// The MLS GroupInfo of the new epoch.
     pub group_info: Base64,
-    /// The latest change reflected in the sender's view of the membership.
+    /// The number of the conversation's latest change that the sender's view of the membership
+    /// includes.
     pub change: u64,
 }
 
@@ -96,8 +98,8 @@ pub struct EncryptionState {
     pub sequence: u64,
     /// The MLS GroupInfo, with which a device can join.
     pub group_info: Base64,
-    /// True if the caller will never be sent that handshake, because it has expired or precedes
-    /// their membership. A device that is in an earlier epoch must then join again.
+    /// True if the caller will never be sent the latest handshake, because it has expired or was
+    /// sent before they joined. A device that is in an earlier epoch must then join again.
     #[serde(default)]
     pub handshake_hidden: bool,
 }

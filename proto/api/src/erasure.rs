@@ -16,7 +16,7 @@ pub enum MessagePolicy {
     Erase,
 }
 
-/// The query of a user's deletion.
+/// The query parameters of a request to delete a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct DeleteUserQuery {
@@ -52,7 +52,8 @@ pub struct DeleteAccountRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(min_length = 1)]
     pub password: Option<String>,
-    /// The same as the query parameter, with which it must agree.
+    /// What happens to the user's messages. It has the same meaning as the query parameter
+    /// `messages`. If both are given, they must agree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages: Option<MessagePolicy>,
 }

@@ -1,4 +1,6 @@
-//! The event feed and webhooks. The node writes events itself, so that custom data stays unchanged.
+//! The event feed and webhooks.
+//!
+//! The node writes the JSON of events directly, so that custom data is passed on unchanged.
 
 use serde::{Deserialize, Serialize};
 #[cfg(feature = "openapi")]
@@ -50,14 +52,15 @@ impl ToSchema for EventType {}
 /// Something that happened in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    /// Unique, and the same however often and wherever the event is read.
+    /// The event's unique id. It is the same every time the event is read, and on every node.
     pub id: String,
     /// What happened.
     #[serde(rename = "type")]
     pub kind: EventType,
     /// When it happened.
     pub time: DateTime,
-    /// The message, membership, conversation, user or report, as it reads now.
+    /// The message, membership, conversation, user or report, in its current state rather than as
+    /// it was when the event happened.
     #[schema(value_type = HashMap<String, Value>)]
     pub data: proto::json::AnyValue,
     /// True if `data` has only ids and metadata, because the webhook did not accept the whole event.
@@ -118,9 +121,9 @@ pub enum EventData {
 #[serde(untagged, rename_all_fields = "camelCase")]
 #[expect(missing_docs, reason = "the fields are named as in a message")]
 pub enum EventMessage {
-    /// The message as it reads now.
+    /// The message in its current state.
     Stored(Box<Message>),
-    /// The ids of a message that has expired, with an empty text and `deleted`.
+    /// A message that has expired. It has only its ids, an empty text and the flag `deleted`.
     Expired {
         conversation_id: ConversationId,
         sequence: u64,
@@ -184,8 +187,8 @@ pub struct Webhook {
     /// Why it failed.
     #[schema(required)]
     pub last_failure: Option<String>,
-    /// When events may last have been skipped because they had expired or the cluster was restored;
-    /// null if never.
+    /// The last time that events may have been skipped, because they had expired or the cluster was
+    /// restored; null if never.
     #[schema(required)]
     pub lost_events_at: Option<DateTime>,
 }

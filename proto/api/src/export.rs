@@ -11,7 +11,7 @@ use crate::messages::Message;
 use crate::push::PushRegistration;
 use crate::scalars::{AssetId, Base64, CanonicalId, ConversationId, DateTime, DeviceId, Name};
 
-/// One line of an export, with its variant as `type`.
+/// One line of an export. The JSON field `type` names the variant.
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
 #[expect(missing_docs, reason = "the fields are named as in the other entities")]
@@ -55,11 +55,14 @@ pub enum ExportLine {
         #[serde(flatten)]
         state: MembershipState,
     },
-    /// A message that the user sent to the conversation of the last `membership`.
+    /// A message that the user sent. It belongs to the conversation of the preceding `membership`
+    /// line.
     Message(Box<Message>),
-    /// A reaction of the user in that conversation. It may have been replaced by a later one.
+    /// A reaction of the user, in the conversation of the preceding `membership` line. It may have
+    /// been replaced by a later reaction.
     Reaction { canonical_id: CanonicalId, reaction: String, timestamp: DateTime },
-    /// An edit of one of their messages there.
+    /// An edit of one of the user's messages, in the conversation of the preceding `membership`
+    /// line.
     Edit(Box<Change>),
     /// An upload. `size` is in bytes, and `sha256` in hex.
     File {

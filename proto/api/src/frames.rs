@@ -1,9 +1,12 @@
 //! The JSON frames of `/chat`, from the specification.
 //!
-//! A node serializes the types of [`server`], which also generate the AsyncAPI document. What a
-//! client sends is described by the types of [`client`], but read by [`parse`], which is more lenient
-//! than a derived parser: unknown fields are ignored, a value of the wrong type is rejected with the
-//! field's name, and an invalid item does not affect the other items. It does no authorization.
+//! The types in [`server`] are the frames that a node sends. The node serializes them, and they
+//! also generate the AsyncAPI document.
+//!
+//! The types in [`client`] only describe the frames that a client sends. A node reads those frames
+//! with [`parse`], which is more lenient than a derived parser: unknown fields are ignored, a value
+//! of the wrong type is rejected with the field's name, and an invalid item does not affect the
+//! other items. The parser does no authorization.
 
 mod change;
 pub mod client;
@@ -22,7 +25,8 @@ pub use item::{
 /// the work that one frame can cause.
 pub const PAYLOAD_ITEMS_MAX: usize = 256;
 
-// Schema attributes accept only literals.
+// Schema attributes accept only literals, so they repeat this value. Change them if the constant
+// changes.
 const _: () = assert!(PAYLOAD_ITEMS_MAX == 256);
 
 #[cfg(test)]

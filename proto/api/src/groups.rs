@@ -45,9 +45,10 @@ impl From<chat::Posting> for Posting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// May also set roles and the retention. A managed group has none.
+    /// Has the rights of an admin, and may also set roles and the retention. A managed group has no
+    /// owner.
     Owner,
-    /// May also add and remove members, and rename the group.
+    /// Has the rights of a member, and may also add and remove members, and rename the group.
     Admin,
     /// May read, react and, unless a channel's `posting` is `admins`, send messages.
     Member,
@@ -126,15 +127,16 @@ pub struct RolePermissions {
     /// Defaults to the permissions of `member`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin: Option<Vec<PermissionName>>,
-    /// Roles that this version does not know. A request must have none: a misspelt role would
-    /// otherwise get the default permissions.
+    /// Roles that this version does not know. A request that has any is refused. Otherwise a
+    /// misspelt role name would be ignored, and the intended role would get the default
+    /// permissions.
     #[serde(flatten)]
     #[schema(ignore)]
     pub unknown: std::collections::BTreeMap<String, Vec<PermissionName>>,
 }
 
 impl From<chat::RolePermissions> for RolePermissions {
-    /// Leaves out `admin` if its default is right.
+    /// Omits `admin` if it equals its default, the permissions of `member`.
     fn from(chat::RolePermissions { member, admin }: chat::RolePermissions) -> Self {
         let admin = (admin != member).then(|| permission_names(admin));
         Self { member: Some(permission_names(member)), admin, unknown: Default::default() }
@@ -145,8 +147,8 @@ impl From<chat::RolePermissions> for RolePermissions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateManagedGroupRequest {
-    /// Generated if omitted. With an id such as `ticket-17`, a repeated request creates no second group,
-    /// but fails with `name_taken`.
+    /// The group's id; generated if omitted. If you choose an id, such as `ticket-17`, a repeated
+    /// request does not create a second group, but fails with `name_taken`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_id: Option<Name>,
     /// The display name. At most 256 bytes.
@@ -255,21 +257,21 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub avatar: Option<String>,
-    /// What each role may do; only of a managed group.
+    /// What each role may do. Present only for a managed group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub permissions: Option<RolePermissions>,
-    /// What the caller may do here now, after their permissions and the cluster's policies; absent under
-    /// `/v1/admin`. Later versions may add names.
+    /// What the caller may currently do in this group, given their permissions and the cluster's
+    /// policies; absent under `/v1/admin`. Later versions may add names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub capabilities: Option<Vec<PermissionName>>,
-    /// The current members; of a channel, only the owners and admins.
+    /// The current members. For a channel, only the owners and admins are listed.
     #[schema(max_items = 1024)]
     pub members: Vec<Member>,
     /// The number of all members.
     pub member_count: usize,
-    /// Who may post; only of a channel.
+    /// Who may post. Present only for a channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub posting: Option<Posting>,
@@ -375,10 +377,11 @@ pub struct UpdateGroupRequest {
     /// Replaces the application's data as a whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub custom: Option<Custom>,
-    /// Replaces the permissions of all roles. Only under `/v1/admin`, and only of a managed group.
+    /// Replaces the permissions of all roles. Allowed only under `/v1/admin`, and only for a
+    /// managed group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permissions: Option<RolePermissions>,
-    /// Replaces all tags. Only under `/v1/admin`. A channel has none.
+    /// Replaces all tags. Allowed only under `/v1/admin`. A channel cannot have tags.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 16)]
     pub tags: Option<Vec<String>>,

@@ -1,4 +1,5 @@
-//! The before-send hook, with which an application approves what users show to each other.
+//! The before-send hook, with which an application approves messages and other content before users
+//! can show them to each other.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -50,7 +51,7 @@ pub enum HookCall {
     /// A reaction to a stored message.
     #[serde(rename = "message.react")]
     React(HookMessage),
-    /// The handshake that turns end-to-end encryption on for good.
+    /// The handshake that permanently turns on end-to-end encryption in a conversation.
     #[serde(rename = "conversation.encrypt")]
     Encrypt(HookMessage),
     /// A new group or channel.
@@ -84,8 +85,10 @@ pub struct HookMessage {
     pub conversation_id: Option<ConversationId>,
     /// True if the request came with an API key.
     pub backend: bool,
-    /// The text, reaction or name; empty if there is none or it is encrypted. All types of call use
-    /// this one field, so that a filter covers types that it does not know.
+    /// The text, reaction or name; empty if there is none or it is encrypted.
+    ///
+    /// All types of call use this one field. A content filter that checks it therefore also covers
+    /// types of call that the filter does not know.
     pub message_text: String,
     /// The id assigned by the sender; sends only.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,7 +123,7 @@ pub struct HookMessage {
     /// True if it mentions every member.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub mention_all: bool,
-    /// The preview of a link. Its texts and its image are the sender's, and can be anything.
+    /// The preview of a link. The sender supplies its texts and its image, so they can be anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_preview: Option<crate::link_previews::LinkPreview>,
     /// The application's own data.
@@ -152,6 +155,6 @@ pub struct HookFile {
 pub struct HookVerdict {
     /// Whether to carry out the request.
     pub allow: bool,
-    /// What to tell the user if not.
+    /// The reason to show the user if the request is not allowed.
     pub reason: Option<String>,
 }

@@ -10,7 +10,8 @@ use crate::groups::{GroupKind, Posting};
 use crate::messages::Reaction;
 use crate::scalars::{Custom, DateTime, Name};
 
-/// One line of an import. A line may refer only to what exists, or precedes it.
+/// One line of an import. A line may refer only to things that already exist or that an earlier
+/// line creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum ImportLine {
@@ -24,7 +25,8 @@ pub enum ImportLine {
     Message(ImportedMessage),
 }
 
-/// An account. Of one that exists, only the suspension is applied.
+/// An account to import. If the account already exists, only a suspension is applied, and the other
+/// fields are left as they are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportedUser {
@@ -33,7 +35,7 @@ pub struct ImportedUser {
     /// At most 256 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
-    /// `active` or `suspended`. An import lifts no suspension.
+    /// `active` or `suspended`. An import never lifts an existing suspension.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(default, deserialize_with = "crate::scalars::optional_variant_name")]
     pub state: Option<UserState>,
@@ -50,7 +52,8 @@ pub struct ImportedGroup {
     pub group_id: Name,
     /// The display name. At most 256 bytes.
     pub name: String,
-    /// The first active one owns it. A channel takes 1,000 here, and further ones in `members` lines.
+    /// The members. The first active one becomes the owner. For a channel, list at most 1,000 here,
+    /// and add further ones with `members` lines.
     #[schema(min_items = 1, max_items = 1024)]
     pub members: Vec<Name>,
     /// Defaults to `group`.
@@ -66,7 +69,8 @@ pub struct ImportedGroup {
     pub custom: Option<Custom>,
 }
 
-/// Adds and removes up to 1,000 members of a group in all. Deleted users are not added.
+/// Adds members to a group and removes members from it, up to 1,000 in total. Deleted users are not
+/// added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportedMembers {
@@ -80,18 +84,19 @@ pub struct ImportedMembers {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 1000)]
     pub remove: Option<Vec<Name>>,
-    /// Refuses the line if it would readmit a user who has left or was removed, or change a group that
-    /// has live messages.
+    /// If true, the line is refused if it would readmit a user who has left or was removed, or if
+    /// it would change a group in which any message has been sent normally instead of imported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protect: Option<bool>,
 }
 
 impl ImportedMembers {
-    /// How the `detail` of a refusal begins if [`Self::protect`] is its cause.
+    /// The prefix of a refusal's `detail` if the refusal is caused by [`Self::protect`].
     pub const PROTECTED: &str = "protect is set, and ";
 }
 
-/// A message. Its sender's `messageId` is imported into a conversation only once.
+/// A message to import. A message with the same sender and `messageId` is imported into a
+/// conversation only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportedMessage {
@@ -110,15 +115,15 @@ pub struct ImportedMessage {
     /// At most 65536 bytes. Required unless the message has an attachment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_text: Option<String>,
-    /// Defaults to whether `attachmentURI` has an entry.
+    /// Whether the message has an attachment. By default, true if `attachmentURI` has an entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attachment: Option<bool>,
     /// Links, or the URIs of assets that the sender may read.
     #[serde(rename = "attachmentURI", skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 32)]
     pub attachment_uri: Option<Vec<String>>,
-    /// The `messageId` of an earlier message of the conversation, which this one quotes. Without
-    /// `threadId`, it also joins that thread.
+    /// The `messageId` of an earlier message of the conversation, which this one quotes. If
+    /// `threadId` is not set, this message also joins the quoted message's thread.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reply_to: Option<String>,
     /// The `messageId` of an earlier message of the conversation, whose thread this one joins.
@@ -128,7 +133,7 @@ pub struct ImportedMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 64)]
     pub mentions: Option<Vec<Name>>,
-    /// At most one of each user, who need not be a member of a group.
+    /// The reactions, at most one per user. In a group, the users need not be members.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 256)]
     pub reactions: Option<Vec<Reaction>>,
@@ -140,7 +145,7 @@ pub struct ImportedMessage {
     pub custom: Option<Custom>,
 }
 
-/// What became of the lines of an import.
+/// The result of an import: counts of what its lines did.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportCounts {
@@ -158,7 +163,8 @@ pub struct ImportCounts {
     pub added: u64,
     /// The members that `members` lines removed.
     pub removed: u64,
-    /// The lines that differ from what is stored, which stays as it is.
+    /// The number of lines that differ from what is already stored. The stored data is left
+    /// unchanged.
     pub changed: u64,
     /// Up to 1,000 of those lines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -178,8 +184,8 @@ impl ImportCounts {
     /// The most entries in [`Self::changed_lines`].
     pub const CHANGED_LINES_MAX: usize = 1000;
 
-    /// Counts line number `line`, whose subject was stored before: as changed if a field differs, and
-    /// otherwise as skipped.
+    /// Counts line number `line`, which describes something that is already stored. It counts as
+    /// changed if a field differs, and otherwise as skipped.
     pub fn count_existing(&mut self, line: u64, different_field: Option<&str>) {
         let Some(field) = different_field else {
             self.skipped += 1;

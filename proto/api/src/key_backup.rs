@@ -42,7 +42,7 @@ impl From<chat::KeyBackup> for KeyBackup {
 pub struct CreateKeyBackupRequest {
     /// The id of the key that will encrypt the entries.
     pub key_id: BackupKeyId,
-    /// The key id of the existing backup, which is then deleted with all its entries.
+    /// To replace an existing backup, its key id. That backup is then deleted with all its entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<BackupKeyId>,
 }
@@ -57,7 +57,8 @@ pub struct KeyBackupEntry {
     pub data: Base64,
 }
 
-/// Stores and deletes entries: at most 500 together, with at most 256 KiB of decoded data.
+/// Stores and deletes entries. One request may name at most 500 entries in total, with at most 256
+/// KiB of decoded data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateKeyBackupRequest {

@@ -1,17 +1,17 @@
-//! Requests, query parameters and responses of the HTTP APIs, and the JSON frames of `/chat`, shared by
-//! the node and its clients.
+//! Requests, query parameters and responses of the HTTP APIs, and the JSON frames of `/chat`,
+//! shared by the node and its clients.
 //!
-//! Each shape has one definition. The node serializes it, the Rust client and the CLI deserialize it,
-//! and its doc comments become the descriptions in the OpenAPI and AsyncAPI documents. The TypeScript
-//! SDK generates its types from the OpenAPI document.
+//! Each shape has one definition. The node serializes it, the Rust client and the CLI deserialize
+//! it, and its doc comments become the descriptions in the OpenAPI and AsyncAPI documents. The
+//! TypeScript SDK generates its types from the OpenAPI document.
 //!
-//! There is one module per subject. [`frames`] has the real-time protocol, [`cluster`] the operator's
-//! API, and [`scalars`] the strings with a format, such as ids and times. A stored value becomes its
-//! public form here, as in [`messages::Message::new`], so that a message reads the same in a frame,
-//! a history page, an event and an export.
+//! There is one module per subject. [`frames`] has the real-time protocol, [`cluster`] the
+//! operator's API, and [`scalars`] the strings with a format, such as ids and times. This crate
+//! also converts stored values to their public form, for example in [`messages::Message::new`]. A
+//! message therefore looks the same in a frame, a history page, an event and an export.
 //!
-//! After changing a type, run `SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs` to update the
-//! documents in `docs/`.
+//! After changing a type, run `SYNOD_REWRITE=1 cargo test -p synod-api -p synod-operator docs` to
+//! update the documents in `docs/`.
 
 #[cfg(not(feature = "openapi"))]
 extern crate no_openapi as utoipa;
@@ -44,8 +44,8 @@ pub mod sends;
 pub mod users;
 pub mod web_transport;
 
-// Schema attributes accept only literals. If one of these fails, update the attributes and doc
-// comments that repeat the limit.
+// Schema attributes accept only literals, so they repeat these limits. If one of these assertions
+// fails, update the attributes and doc comments that repeat that limit.
 const _: () = {
     use chat::limits;
 

@@ -15,8 +15,10 @@ pub struct LinkPreviewRequest {
     pub url: String,
 }
 
-/// Describes a linked page. In a message, the sender has supplied it, so nothing proves that the page says
-/// this: show the host of `url` with it.
+/// Describes a linked page.
+///
+/// In a message, the preview is supplied by the sender, so it may not match the real page. Always
+/// show the host of `url` with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkPreview {
     /// The page's address, as it was linked.
@@ -30,8 +32,10 @@ pub struct LinkPreview {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 512, nullable = false)]
     pub description: Option<String>,
-    /// A PNG, JPEG or WebP image, as a `data:` URL in base64. A node fetches one of up to 1 MiB, but a message
-    /// takes only 8 KiB, so scale it down or leave it out.
+    /// A PNG, JPEG or WebP image, as a `data:` URL in base64.
+    ///
+    /// A node fetches images of up to 1 MiB, but a message accepts only 8 KiB. Scale the image down
+    /// or omit it before sending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub image: Option<String>,

@@ -37,8 +37,8 @@ pub struct Message {
     #[serde(rename = "attachmentURI")]
     #[schema(max_items = 32)]
     pub attachment_uri: Vec<String>,
-    /// Describes the uploaded files among `attachmentURI`, unless the message is end-to-end
-    /// encrypted.
+    /// Details of the entries of `attachmentURI` that are uploaded files. Absent if the message is
+    /// end-to-end encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 32)]
     pub attachments: Vec<Attachment>,
@@ -80,8 +80,8 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub thread_id: Option<CanonicalId>,
-    /// The number of messages in the thread that this one starts, without deleted ones; absent if
-    /// there are none.
+    /// If this message starts a thread, the number of messages in that thread, not counting deleted
+    /// ones. Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub reply_count: Option<u64>,
@@ -89,11 +89,12 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 64, nullable = false)]
     pub mentions: Option<Vec<Name>>,
-    /// True if it mentions every member.
+    /// True if the message mentions every member.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub mention_all: Option<bool>,
-    /// A preview of a link. It stays when the text is edited, so show it only while the text has that link.
+    /// A preview of a link in the text. Editing the text does not remove the preview, so show it
+    /// only while the text still contains the link.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub link_preview: Option<crate::link_previews::LinkPreview>,
@@ -136,7 +137,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// Returns the text, followed by ` [file NAME]` for each attachment. A link stands for its name.
+    /// Returns the text, followed by ` [file NAME]` for each attachment. For an attachment that is
+    /// a link, the link is used as the name.
     pub fn text_with_file_names(&self) -> String {
         let label = |uri: &String| {
             let file = self.attachments.iter().find(|file| uri.starts_with(&file.uri));
@@ -145,7 +147,8 @@ impl Message {
         self.message_text.clone() + &self.attachment_uri.iter().map(label).collect::<String>()
     }
 
-    /// Returns `message` as it reads with `patch` applied, without `trail` and lists of receipts.
+    /// Builds the client's view of `message`, with the edits, deletion and reactions in `patch`
+    /// applied. Leaves `trail`, `delivered_to` and `read_by` unset.
     pub fn new(
         message: &chat::Message,
         patch: Option<&MessagePatch>,
@@ -224,7 +227,8 @@ pub struct PinPage {
     /// The messages, newest first.
     #[schema(max_items = 50)]
     pub pins: Vec<Message>,
-    /// The `before` of the next page; null at the end. Only very long messages need more than one page.
+    /// Pass this as `before` to get the next page; null on the last page. The pins need more than
+    /// one page only if the messages are very long.
     #[schema(minimum = 1, required)]
     pub next_before: Option<u64>,
 }
@@ -257,7 +261,8 @@ pub struct MessageBatch {
     pub payload: Vec<Message>,
 }
 
-/// Where a page of history starts. Set at most one parameter, to a `messageId` or a `canonicalId`.
+/// Where a page of history starts. Set at most one of these parameters. Its value is a `messageId`
+/// or a `canonicalId`.
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct HistoryCursorQuery {
@@ -285,7 +290,8 @@ pub struct ThreadCursorQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryPage {
-    /// One batch, or none if the page is empty.
+    /// A list with a single batch that holds the messages, or an empty list if the page has no
+    /// messages.
     #[schema(max_items = 1)]
     pub messages: Vec<MessageBatch>,
     /// The `after_id` of the next page; null at the end.
@@ -307,7 +313,7 @@ pub struct HistoryPage {
 #[into_params(parameter_in = Query)]
 pub struct SearchParams {
     /// Search words, all of which must match; the last may be a prefix. A phrase in double quotes
-    /// must match exactly, but for case and accents. At most 256 characters.
+    /// must match exactly, ignoring case and accents. At most 256 characters.
     pub q: String,
     /// The `next_before` of the previous page.
     #[serde(default, deserialize_with = "crate::query::cursor")]
@@ -319,15 +325,15 @@ pub struct SearchParams {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SearchPage {
-    /// One batch, or none if nothing matches.
+    /// A list with a single batch that holds the matches, or an empty list if nothing matches.
     #[schema(max_items = 1)]
     pub messages: Vec<MessageBatch>,
     /// The `before` of the next page; null at the end.
     #[serde(rename = "next_before")]
     #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}-[1-9][0-9]{0,18}$", required)]
     pub next_before: Option<String>,
-    /// Whether a large history is still being indexed. The page then has only the newest matches, and
-    /// no `next_before`. Repeat the request: each one indexes more.
+    /// True if a large history is still being indexed. The page then has only the newest matches,
+    /// and no `next_before`. Repeat the request: each request indexes more of the history.
     pub incomplete: bool,
     /// When the search began; null if the page is `incomplete`.
     #[schema(required)]

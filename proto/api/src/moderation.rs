@@ -69,7 +69,7 @@ pub struct ReportId {
     pub id: String,
 }
 
-/// A report, with the message as it read when it was reported.
+/// A report, with a copy of the message as it was at the time of the report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
@@ -85,7 +85,8 @@ pub struct Report {
     pub sender_id: Name,
     /// The message's text, even if it has since been edited or deleted.
     pub message_text: String,
-    /// True if the message is end-to-end encrypted, so that the text is the reporter's claim.
+    /// True if the message is end-to-end encrypted. The text was then supplied by the reporter, and
+    /// the server cannot verify it.
     pub unverified: bool,
     /// The file name of each attachment, or its URI if it has none.
     pub attachments: Vec<String>,
@@ -94,20 +95,20 @@ pub struct Report {
     /// The URI of each attachment.
     #[serde(rename = "attachmentURI")]
     pub attachment_uri: Vec<String>,
-    /// The uploaded files among them. Each `uri` is a download for moderators, which works until the
-    /// report is deleted. Those of an encrypted message are ciphertext.
+    /// The uploaded files among the attachments. Each `uri` is a download path for moderators,
+    /// which works until the report is deleted. The files of an encrypted message are ciphertext.
     pub files: Vec<Attachment>,
-    /// The application's data of the message.
+    /// The application's own data that was attached to the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub custom: Option<Custom>,
-    /// The members whom it mentions.
+    /// The members whom the message mentions.
     pub mentions: Vec<Name>,
-    /// Its preview of a link.
+    /// The message's link preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub link_preview: Option<crate::link_previews::LinkPreview>,
-    /// Its reactions.
+    /// The reactions to the message.
     pub reactions: Vec<Reaction>,
     /// When the message was reported.
     pub created_at: DateTime,

@@ -29,7 +29,7 @@ pub struct Problem {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub expected: Option<u64>,
-    /// The number of the line that an import refused, from 1.
+    /// If an import was refused, the number of the line that caused it, counting from 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub line: Option<u64>,

@@ -99,13 +99,13 @@ pub struct PushRegistration {
     pub device_id: DeviceId,
     /// When it was created.
     pub created_at: DateTime,
-    /// The number of the latest notification.
+    /// The sequence number of this registration's latest notification.
     pub last: u64,
     /// Notifications up to this number were delivered or abandoned.
     pub done: u64,
     /// The number of abandoned notifications that are kept.
     pub dead_letters: usize,
-    /// Webhooks only.
+    /// The URL of the webhook. Absent for other kinds of registration.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = "uri", max_length = 1024, nullable = false)]
     pub url: Option<String>,

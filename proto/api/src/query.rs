@@ -8,8 +8,8 @@ use serde::{Deserialize as _, Deserializer};
 /// Largest integer that every JSON parser represents exactly (RFC 8259, 6).
 pub const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// Deserializes a pagination cursor. An empty value counts as absent, because that is what a client
-/// holds before its first page.
+/// Deserializes a pagination cursor. An empty value counts as absent, because a client's cursor is
+/// empty until it has fetched the first page.
 ///
 /// # Errors
 /// If the value is not a string.

@@ -19,9 +19,9 @@ pub struct LimitQuery {
 pub enum ReadConsistency {
     /// Sees every write acknowledged before the request.
     Linearizable,
-    /// Whatever the node has applied.
+    /// Sees whatever the node has applied so far, which may lack recent writes.
     Local,
-    /// Includes the sequence given in `at_least`.
+    /// Sees at least the messages up to the sequence given in `at_least`.
     AtLeast,
 }
 

@@ -19,7 +19,7 @@ pub struct Retention {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 3660, nullable = false)]
     pub days: Option<u64>,
-    /// Present otherwise.
+    /// The period in seconds. Present if it is not a whole number of days.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 316224000, nullable = false)]
     pub seconds: Option<u64>,
@@ -35,8 +35,8 @@ impl From<chat::Retention> for Retention {
     }
 }
 
-/// Sets the retention in either `days` or `seconds`. The other field may be absent or `null`.
-/// An explicit `null` by itself keeps messages forever.
+/// Sets the retention period in either `days` or `seconds`. The other field may be absent or
+/// `null`. To keep messages forever, set a field to `null` explicitly and give no period.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
 pub struct SetRetentionRequest {
     /// The period in days.

@@ -102,8 +102,8 @@ pub struct Base64(pub String);
 pub struct CertificateHash(pub String);
 
 /// The application's own data: any JSON object of up to 8 KiB, returned unchanged.
-// Holds JSON text, which `chat::CustomData::parse` validates. Serialize it straight to text: a
-// `serde_json::Value` sorts keys and rounds large numbers.
+// The string is JSON text, which `chat::CustomData::parse` validates. Serialize this type directly
+// to text. Going through a `serde_json::Value` would sort the keys and round large numbers.
 #[derive(Debug, Clone, PartialEq, Eq, ToSchema)]
 #[schema(value_type = Object)]
 pub struct Custom(pub String);
@@ -114,8 +114,8 @@ impl Serialize for Custom {
     }
 }
 
-/// A string is taken to be JSON text. That is how the node passes on the original text of a
-/// request's top-level `custom` field.
+/// If the value is a string, its content is treated as JSON text. This lets the node preserve a
+/// request's top-level `custom` field exactly, by passing the field's original text as a string.
 impl<'de> Deserialize<'de> for Custom {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(match AnyValue::deserialize(deserializer)?.0 {

@@ -1,5 +1,5 @@
-//! Sending messages over HTTP. The node reads [`OutgoingMessage`] with the parser of
-//! [`frames`](crate::frames), as it does on a connection.
+//! Types for sending messages over HTTP. The node parses an [`OutgoingMessage`] with the parser in
+//! [`frames`](crate::frames), the same one that it uses on real-time connections.
 
 use chat::{OrderNumber, Timestamp};
 use proto::{DeliveryStatus, Destination};
@@ -23,16 +23,18 @@ pub struct OutgoingMessage {
     /// The group to send to.
     #[schema(nullable = false)]
     pub group_id: Option<Name>,
-    /// Chosen by the client. A device's message is stored once per id.
+    /// An id that the client chooses. If a device sends the same id again, the message is stored
+    /// only once.
     #[schema(max_length = 128)]
     pub message_id: String,
     /// The client's timestamp, stored verbatim.
     #[schema(max_length = 128, nullable = false)]
     pub timestamp: Option<String>,
-    /// 1, 2, 3 … per device and conversation. Without it, messages are numbered as they arrive.
+    /// The device's own count of its messages to this conversation: 1, 2, 3 … If omitted, messages
+    /// are numbered as they arrive.
     #[schema(minimum = 1, nullable = false)]
     pub order_number: Option<u64>,
-    /// Defaults to whether `attachmentURI` is set.
+    /// Whether the message has attachments. Defaults to true if `attachmentURI` is set.
     #[schema(nullable = false)]
     pub attachment: Option<bool>,
     /// The attachments.
@@ -48,7 +50,8 @@ pub struct OutgoingMessage {
     /// The first message of the thread.
     #[schema(nullable = false)]
     pub thread_id: Option<MessageRef>,
-    /// Non-members are dropped.
+    /// The users that the message mentions. Users who are not members of the conversation are
+    /// dropped from the list.
     #[schema(max_items = 64, nullable = false)]
     pub mentions: Option<Vec<Name>>,
     /// Mentions every member of a group or channel, as `@all` does. Needs the capability `mention_all`.
@@ -134,7 +137,7 @@ pub struct SentMessage {
     pub order_number: u64,
 }
 
-/// The ids by which a sender knows a message. Every answer about it repeats them.
+/// The ids by which the sender identifies a message. Every response about the message repeats them.
 #[derive(Debug, Clone, Copy)]
 pub struct MessageEcho<'a> {
     /// The sender's user id.
@@ -210,9 +213,10 @@ pub struct PartialMessageQuery {
 pub struct MarkReadRequest {
     /// The last message that was read.
     pub sequence: u64,
-    /// The messages that this device could not decrypt: at most 32 ranges, in ascending order. Those
-    /// that the caller had not read before are never reported as read. Ignored unless the
-    /// conversation is end-to-end encrypted.
+    /// The messages that this device could not decrypt, as at most 32 ranges in ascending order.
+    ///
+    /// Such a message is never reported as read, unless the caller had already read it. Ignored
+    /// unless the conversation is end-to-end encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreadable: Vec<SequenceRange>,
 }

@@ -46,7 +46,8 @@ pub fn avatar_version(digest: &chat::Digest) -> String {
     format!("{number:032x}")
 }
 
-/// What the cluster's settings let users do, so that an interface can leave out the rest.
+/// What the cluster's settings allow users to do. A user interface can use this to hide the
+/// features that are not allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UserPolicies {
@@ -67,7 +68,7 @@ pub struct UserPolicies {
 /// A stored avatar.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StoredAvatar {
-    /// The version that the profile or the group now has.
+    /// The new avatar version of the profile or the group.
     pub avatar: String,
 }
 
@@ -75,11 +76,12 @@ pub struct StoredAvatar {
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct FindUsersQuery {
-    /// The start of a user id, or of words of a display name. 1 to 256 bytes; case is ignored.
-    /// Required unless there is an `id`.
+    /// A prefix of a user id, or prefixes of words in a display name. 1 to 256 bytes; case is
+    /// ignored. Required unless `id` is given.
     #[param(min_length = 1)]
     pub query: Option<String>,
-    /// In place of `query`: the users to read, each in a parameter of its own. Unknown ones are left out.
+    /// The ids of the users to read, as an alternative to `query`. Repeat the parameter for each
+    /// user. Unknown users are left out.
     #[param(value_type = Option<Vec<Name>>, max_items = 100)]
     pub id: Option<String>,
     /// The most users to return; defaults to 20.
@@ -92,10 +94,11 @@ pub struct FindUsersQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FoundUsers {
-    /// The user whose id is the query, and then the others in ascending byte order of their ids.
+    /// The matching users. A user whose id equals the query comes first. The others follow in
+    /// ascending byte order of their ids.
     #[schema(max_items = 100)]
     pub users: Vec<Profile>,
-    /// The cluster setting `user_search`. If false, only a whole id is found.
+    /// The cluster setting `user_search`. If false, a query finds a user only by their complete id.
     pub search_enabled: bool,
     /// Whether some accounts were not searched, because there are too many or a shard is unavailable.
     pub incomplete: bool,
@@ -135,7 +138,7 @@ pub struct UserSettings {
     pub hide_presence: bool,
 }
 
-/// What an account stores, and may store.
+/// How much an account stores, and its quota.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageUsage {
@@ -143,8 +146,8 @@ pub struct StorageUsage {
     pub used_bytes: u64,
     /// The bytes of uploaded files, including unfinished uploads.
     pub file_bytes: u64,
-    /// The bytes of messages, changes and groups. Each conversation updates its share in steps of at
-    /// least 4 KiB.
+    /// The bytes of messages, changes and groups. Each conversation's contribution to this total is
+    /// updated only in steps of at least 4 KiB.
     pub message_bytes: u64,
     /// The bytes of the key backup.
     pub key_backup_bytes: u64,

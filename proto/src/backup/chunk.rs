@@ -14,7 +14,8 @@ const KIND_ASSET_DATA: u8 = 3;
 const KIND_ENTRIES: u8 = 4;
 const KIND_CHANGES: u8 = 5;
 const KIND_INDEX: u8 = 6;
-/// The kind byte before a zstd frame that holds an encoded chunk. Decompress it for [`decode_chunk`].
+/// The kind byte of a compressed chunk. It is followed by a zstd frame that holds an encoded chunk.
+/// Decompress the frame before calling [`decode_chunk`].
 pub const KIND_COMPRESSED: u8 = 7;
 
 /// The decoded content of a chunk.
@@ -30,7 +31,7 @@ pub enum Chunk {
     Entries(Vec<ArchivedEntry>),
     /// A part of a layer: keys in ascending order, each with its value or `None` for a tombstone.
     Changes(Vec<(Bytes, Option<Bytes>)>),
-    /// Consecutive parts of a layer.
+    /// An index that locates consecutive `Changes` chunks of a layer.
     Index(Vec<IndexEntry>),
 }
 
@@ -199,7 +200,8 @@ fn decode_index(body: Bytes) -> Result<Chunk, DecodeError> {
     Ok(Chunk::Index(entries))
 }
 
-/// Encodes a value of the asset list. Its key is that of the asset's record.
+/// Encodes one entry of a backup's asset list. In that list, the entry has the same key as the
+/// asset's record has in its shard.
 #[must_use]
 pub fn encode_stored_asset(stored: &StoredAsset) -> Bytes {
     asset_to_wire(stored).encode_to_vec().into()
@@ -214,7 +216,8 @@ pub fn decode_stored_asset(value: &[u8]) -> Result<StoredAsset, DecodeError> {
 }
 
 fn asset_to_wire(stored: &StoredAsset) -> v1::Asset {
-    // An empty asset has one empty chunk, so an empty list always means that the data was missing.
+    // `chunks: None`, which means that the data was missing, is encoded as an empty list. This is
+    // unambiguous, because even an empty asset has one (empty) chunk.
     let chunk_ref = |chunk_ref: &DataChunkRef| v1::DataChunk {
         name: Bytes::copy_from_slice(&chunk_ref.name.0),
         bytes: chunk_ref.bytes,

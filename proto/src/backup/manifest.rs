@@ -1,7 +1,7 @@
 //! The backup manifest, a JSON file that lists the chunks of one backup.
 //!
 //! The field names are part of the stored format and must never change. The manifest holds no
-//! secrets: those of the cluster state are in the encrypted chunks.
+//! secrets. The secrets in the cluster state are stored in the encrypted chunks.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,7 +17,8 @@ use crate::DecodeError;
 pub const SCHEMA: &str = "synod/backup/v1";
 /// The format version that this build writes.
 pub const FORMAT_VERSION: u32 = 8;
-/// The format version of Synod 0.1, which this build reads too. Its rows must be converted.
+/// The format version of Synod 0.1. This build can still read such backups, but must convert their
+/// rows.
 pub const FORMAT_VERSION_0_1: u32 = 7;
 /// Maximum size of a manifest, which is read into memory at once. Enough for about 200,000 index
 /// chunks, each of which lists about a thousand chunks of rows.
@@ -69,8 +70,8 @@ pub struct GroupSection {
     pub users_index: u64,
     /// The number of rows.
     pub rows: u64,
-    /// The row chunks of group 0. Version 0.1 also lists those of a shard here: conversations and
-    /// the outbox first, then users and assets.
+    /// The row chunks of group 0. In a backup of version 0.1, a shard's row chunks are listed here
+    /// too: conversations and the outbox first, then users and assets.
     pub chunks: Vec<ChunkRef>,
     /// The rows of a shard. Absent for group 0, in the log archive and in version 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,30 +85,32 @@ pub type LayerRef = Vec<ChunkRef>;
 /// The rows of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRows {
-    /// The state at [`GroupSection::index`], if its replica can list the changes since.
+    /// The checkpoint of the source replica's tables at [`GroupSection::index`]. Present only if
+    /// that replica can list the changes made after the checkpoint.
     pub source: Option<SourceCheckpoint>,
-    /// The replica's checksum of its rows at that index: of `conversations` and `base_users`.
+    /// The replica's checksum of its rows at the group's `index`. It covers `conversations` and
+    /// `base_users`.
     pub checksum: u64,
-    /// Conversations and the group's own state, at that index.
+    /// The rows of conversations and of the Raft group's own state, at the group's `index`.
     pub conversations: Vec<LayerRef>,
-    /// The other rows at that index. The next backup continues from them.
+    /// The user and asset rows at the group's `index`. The next backup builds on these layers.
     pub base_users: UserLayers,
-    /// The other rows at [`GroupSection::users_index`], which are the ones restored. They share
-    /// most chunks with `base_users`.
+    /// The user and asset rows at [`GroupSection::users_index`]. A restore uses these rows. They
+    /// share most chunks with `base_users`.
     pub users: UserLayers,
 }
 
-/// The rows of a shard that conversations refer to.
+/// A shard's user and asset rows, which are the rows that conversations refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserLayers {
-    /// Accounts and all that belongs to them.
+    /// The accounts and all rows that belong to them.
     pub accounts: Vec<LayerRef>,
     /// The records of assets.
     pub assets: Vec<LayerRef>,
 }
 
 impl UserLayers {
-    /// Returns the layers of both kinds, which have no key in common.
+    /// Returns the account layers and the asset layers. No key occurs in both kinds.
     pub fn layers(&self) -> impl Iterator<Item = &LayerRef> {
         self.accounts.iter().chain(&self.assets)
     }
@@ -118,9 +121,9 @@ impl UserLayers {
 pub struct SourceCheckpoint {
     /// The node.
     pub node: u64,
-    /// Tells these tables from all others.
+    /// Distinguishes this instance of the tables from every other instance.
     pub incarnation: u64,
-    /// The number of batches that had been written to them.
+    /// The number of batches that had been written to the tables at the checkpoint.
     pub generation: u64,
 }
 
@@ -138,7 +141,8 @@ pub struct AssetSection {
     pub reread: RereadStats,
     /// The chunks that list the assets in version 0.1.
     pub chunks: Vec<ChunkRef>,
-    /// The asset list. No asset is in two layers, and there are no tombstones.
+    /// The layers that hold the list of assets. No asset is in two layers, and there are no
+    /// tombstones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layers: Vec<LayerRef>,
 }
@@ -146,10 +150,10 @@ pub struct AssetSection {
 /// Statistics of the scrub, which re-reads every chunk periodically to detect corruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RereadStats {
-    /// All chunks due by this time were re-read, in milliseconds since the Unix epoch. 0 if the
-    /// scrub had not started.
+    /// The time up to which the scrub is complete, in milliseconds since the Unix epoch: every
+    /// chunk that was due by then has been re-read. 0 if the scrub had not started.
     pub until_ms: u64,
-    /// The number of chunks re-read in this directory by then.
+    /// The number of chunks in this backup directory that had been re-read by `until_ms`.
     pub chunks: u64,
     /// The number of assets that had a corrupt chunk and had to be copied again.
     pub damaged: u64,
@@ -222,7 +226,8 @@ impl Manifest {
         })
     }
 
-    /// Returns every chunk that the manifest lists directly, but not those that these refer to.
+    /// Returns every chunk that the manifest lists directly. Chunks that are only referenced from
+    /// other chunks are not included.
     pub fn chunks(&self) -> impl Iterator<Item = &ChunkRef> {
         let rows = self.groups.iter().flat_map(|section| &section.chunks);
         let indexes = self.shard_layers().chain(&self.assets.layers).flatten();

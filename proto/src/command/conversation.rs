@@ -138,7 +138,7 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-/// What an imported message has besides the fields of a send.
+/// The fields that an imported message has in addition to those of an ordinary send.
 struct ImportFields {
     sent_at: Timestamp,
     uses_author_row: bool,

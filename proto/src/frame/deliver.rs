@@ -62,7 +62,8 @@ impl frames::Message {
         let mut salt = convert::salt_bytes(&message.body.salt);
         if let Some(edited) = patch.filter(|patch| patch.is_edited()) {
             edited.apply_to(&mut body);
-            // With the salt, a reader could search for the text that the edit replaced.
+            // Omit the salt of an edited message. A reader who had the salt could recover the
+            // replaced text by testing guesses against the digest of the original body.
             salt = &[];
         }
         let (receiver, group) = match to {

@@ -1,5 +1,5 @@
-//! Validation of send and history requests, which parses their ids into typed ids. Size limits on
-//! text are enforced by the state machine.
+//! Validates send and history requests, and parses the ids in them into typed ids. Size limits on
+//! text are not checked here; the state machine enforces them.
 
 use chat::{Body, ConversationId, Fingerprint, GroupId, MessageId, OrderNumber, Seq, UserId};
 

@@ -1,5 +1,7 @@
-//! A partial view of `ClientFrame` that has only the fields by which a client matches a response to
-//! its request. It still decodes when a text in the frame is not valid UTF-8, so that the node can
+//! Reads only the ids from a `ClientFrame`, that is, the fields by which a client matches a
+//! response to its request.
+//!
+//! These fields can be decoded even if a text in the frame is not valid UTF-8. The node can then
 //! refuse that one request instead of closing the connection.
 
 use bytes::Bytes;
@@ -39,7 +41,8 @@ pub struct ChangeIds {
 }
 
 impl RequestIds {
-    /// Reads the ids of a client frame. Both fields are `None` if even they are malformed.
+    /// Reads the ids of a client frame. If the ids themselves cannot be decoded, both fields of the
+    /// result are `None`.
     pub fn from_frame(frame: Bytes) -> RequestIds {
         RequestIds::decode(frame).unwrap_or_default()
     }

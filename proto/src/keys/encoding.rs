@@ -22,7 +22,8 @@ const TERMINATOR: u8 = 0;
 pub(super) struct Layout {
     /// The name of the key in errors.
     pub(super) name: &'static str,
-    /// The slot, or `None` if it is that of the first field, the owner.
+    /// The fixed slot of the key. `None` means that the key is in the slot of its first field,
+    /// which is the row's owner.
     pub(super) slot: Option<u16>,
     /// The literal bytes between the slot and the first field.
     pub(super) prefix: &'static [u8],
@@ -35,9 +36,11 @@ pub(super) struct Layout {
 pub(super) enum Encoding {
     /// This many bytes.
     Fixed(usize),
-    /// This many bytes, which start with a slot. An owner does not repeat its slot.
+    /// This many bytes, which start with a slot. If the field is the key's owner, the slot is
+    /// omitted because the key already starts with it.
     SlotPrefixed(usize),
-    /// A string and its terminator, so that more can follow and no string is a prefix of another.
+    /// A string followed by a terminator. The terminator lets more fields follow, and ensures that
+    /// no encoded string is a prefix of another.
     Terminated,
     /// The rest of the key.
     Trailing,
@@ -110,13 +113,13 @@ pub(super) struct KeyBuilder {
 
 impl KeyBuilder {
     pub(super) fn new(kind: Kind) -> Self {
-        /// Enough for the bounds of most ranges.
+        /// The default capacity for fields. It is enough for the start and end keys of most ranges.
         const FIELDS_LEN: usize = 26;
         Self::with_capacity(kind, FIELDS_LEN)
     }
 
-    /// Reserves space for `fields_len` bytes of fields. Little is left over, so
-    /// [`wire::shrink_to_bytes`] can shrink the buffer in place.
+    /// Creates a builder with space for `fields_len` bytes of fields. Only a small part of the
+    /// buffer remains unused, so [`wire::shrink_to_bytes`] can shrink the buffer in place.
     pub(super) fn with_capacity(kind: Kind, fields_len: usize) -> Self {
         /// Enough for the literal bytes and terminators of any key.
         const LITERALS_LEN: usize = 4;
@@ -127,7 +130,7 @@ impl KeyBuilder {
         Self { layout, key, next_field: 0 }
     }
 
-    /// Sets the slot, as appending the owner does.
+    /// Sets the key's slot explicitly. Appending the owner field also sets the slot.
     pub(super) fn in_slot(mut self, slot: u16) -> Self {
         self.key[..SLOT_LEN].copy_from_slice(&slot.to_be_bytes());
         self
@@ -139,7 +142,8 @@ impl KeyBuilder {
         self.field_without_suffix(value).bytes(suffix)
     }
 
-    /// Appends only the next field, for a prefix that several kinds of key share.
+    /// Appends the next field without the literal bytes that follow it. This builds a prefix that
+    /// several kinds of key share.
     pub(super) fn field_without_suffix(mut self, value: impl Field) -> Self {
         let index = self.next_field;
         self.next_field += 1;
@@ -181,7 +185,8 @@ impl KeyBuilder {
     }
 }
 
-/// A type that can be a field of a key, in the form in which builders take it.
+/// A type that can be a field of a key. It is implemented for the form that the key builders
+/// accept, such as `&UserId`.
 pub(super) trait Field {
     type Owned;
     const ENCODING: Encoding;
@@ -197,8 +202,8 @@ pub(super) trait Field {
     fn decode(raw: RawField<'_>) -> Result<Self::Owned, Box<dyn Error>>;
 }
 
-/// Implements [`Field`] from a list of `type => owned type, encoding, to bytes, from bytes`. A type
-/// that can own rows adds the function that returns its slot.
+/// Implements [`Field`] from a list of `type => owned type, encoding, to bytes, from bytes`. If a
+/// type can own rows, its entry ends with a function that returns the value's slot.
 macro_rules! fields {
     ($(
         $Type:ty => $Owned:ty, $encoding:expr,

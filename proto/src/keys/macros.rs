@@ -1,5 +1,5 @@
-//! The macros that turn the table of keys into types and functions. They only name things: the
-//! bytes are written and read by [`super::encoding`].
+//! The macros that turn the table of keys into types and functions. They generate only named
+//! wrappers. The bytes of a key are written and read by [`super::encoding`].
 
 /// Defines `Key`, `Kind`, `parse`, and each key's builder and decoder. The parent module describes
 /// the syntax.
@@ -8,7 +8,8 @@ macro_rules! keys {
         $(#[$doc:meta])*
         $Kind:ident, $builder:ident $(, $decoder:ident)? = $($slot:ident)? [
             $kind:literal $($subkind:literal)?
-            // Optional as a whole, so that a key without fields becomes a unit variant.
+            // The whole field list is optional, so that a key without fields becomes a unit
+            // variant.
             $($( ($field:ident: $($Type:tt)+) $($suffix:literal)? )+)?
         ];
     )*) => {
@@ -22,7 +23,8 @@ macro_rules! keys {
             /// The names of all kinds of row.
             pub const KINDS: &[&str] = &[$(stringify!($builder)),*];
 
-            /// Returns the name of the row's kind, which is that of the key's builder.
+            /// Returns the name of the row's kind. It is the same as the name of the function that
+            /// builds the key.
             pub fn kind(&self) -> &'static str {
                 match self {
                     $(Self::$Kind { .. } => stringify!($builder),)*

@@ -34,7 +34,8 @@ prefix_ranges! {
     list_tag_range = ListTag(user: &UserId, tag: &chat::Tag);
     /// Returns the key range of the changes of a user's list, oldest first.
     list_change_range = ListChange(user: &UserId);
-    /// Returns the key range of a device's backlog, sorted by conversation.
+    /// Returns the key range of a device's backlog rows, sorted by conversation. Each row marks a
+    /// conversation in which the device has not yet confirmed everything.
     device_backlog_range = DeviceBacklog(user: &UserId, device: DeviceId);
     /// Returns the key range of a user's block list, sorted by user id.
     block_list_range = BlockListEntry(user: &UserId);
@@ -59,7 +60,8 @@ pub fn conversation_range(conversation: ConversationId) -> Range<Bytes> {
     start..KeyBuilder::new(Kind::ChannelMember).field(conversation).finish()
 }
 
-/// Returns the key from which the states of later conversations follow.
+/// Returns the first key after this conversation's state rows. The states of later conversations
+/// sort at or after it.
 pub fn after_conversation(conversation: ConversationId) -> Bytes {
     KeyBuilder::new(Kind::Head).field_without_suffix(conversation).prefix_range().end
 }
@@ -109,14 +111,14 @@ pub fn user_range(user: &UserId) -> Range<Bytes> {
     KeyBuilder::new(Kind::User).field_without_suffix(user).prefix_range()
 }
 
-/// Returns the parts of [`user_range`] before and after the entries of the conversation list and their
-/// indexes, which are unbounded.
+/// Returns [`user_range`] without the conversation list's entries and their indexes, which splits
+/// it into two ranges. Those rows are left out because their number is unbounded.
 pub fn user_state_ranges(user: &UserId) -> [Range<Bytes>; 2] {
     let all = user_range(user);
     [all.start..list_entry_range(user).start, list_head(user)..all.end]
 }
 
-/// Returns the key range of version 0.2's marks of a slot's active conversations.
+/// Returns the key range of the markers that version 0.2 wrote for a slot's active conversations.
 pub fn activity_range(slot: u16) -> Range<Bytes> {
     KeyBuilder::new(Kind::Activity).in_slot(slot).prefix_range()
 }
@@ -128,7 +130,8 @@ pub fn users_from(slot: u16, from: &str) -> Range<Bytes> {
     users().bytes(from.as_bytes()).finish()..users().prefix_range().end
 }
 
-/// Returns the key range of the names of those groups in `slot` whose id is `from` or sorts after it.
+/// Returns the key range in the index of group names that covers the groups in `slot` whose id is
+/// `from` or sorts after it.
 pub fn groups_from(slot: u16, from: &str) -> Range<Bytes> {
     let groups = || KeyBuilder::new(Kind::GroupName).in_slot(slot);
     groups().bytes(from.as_bytes()).finish()..groups().prefix_range().end
@@ -148,13 +151,14 @@ pub fn push_range(user: &UserId) -> Range<Bytes> {
     start..KeyBuilder::new(Kind::DeadLetter).field(user).prefix_range().end
 }
 
-/// Returns the key range of one generation's entries whose ids start with `prefix`, sorted by id.
+/// Returns the key range of the entries in one generation of a user's key backup whose ids start
+/// with `prefix`, sorted by id.
 pub fn key_backup_entry_range(user: &UserId, generation: u64, prefix: &str) -> Range<Bytes> {
     let entries = KeyBuilder::new(Kind::KeyBackupEntry).field(user).field(generation);
     entries.bytes(prefix.as_bytes()).prefix_range()
 }
 
-/// Returns the key range of all entries of `generations`.
+/// Returns the key range of all entries in the given generations of a user's key backup.
 pub fn key_backup_generation_range(user: &UserId, generations: Range<u64>) -> Range<Bytes> {
     let entries = || KeyBuilder::new(Kind::KeyBackupEntry).field(user);
     entries().field(generations.start).finish()..entries().field(generations.end).finish()

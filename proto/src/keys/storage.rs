@@ -1,5 +1,5 @@
-//! What the table engine must know about each kind of row. `store::tables::RowLayout` gives the
-//! contract of each function.
+//! Functions that tell the table engine how to store each kind of row, given its key. The contract
+//! of each function is documented on `store::tables::RowLayout`.
 
 use prost::Message;
 
@@ -7,18 +7,25 @@ use super::{Key, Kind, RESERVED, decode_staging, parse};
 use crate::rows;
 
 const SLOT_BYTES: usize = 2;
-/// The slot, the kind, and the rest of a conversation's id.
+/// The length of the prefix that identifies a conversation in a key: the slot, the kind byte, and
+/// the rest of the conversation's id.
 const CONVERSATION_PREFIX_BYTES: usize = 17;
-/// A message ends with its chain value and its salt, which has a tag and a length before it.
+/// The length of the random bytes at the end of a stored message: its hash chain value (32), the
+/// protobuf tag and length of its salt (2), and the salt (16).
 const MESSAGE_RANDOM_BYTES: usize = 32 + 2 + 16;
 
-/// Returns whether `key` has the kind byte of one of `kinds`. Some kinds share theirs.
+/// Returns whether `key` has the kind byte of one of `kinds`. Note that several kinds of key can
+/// share one kind byte.
 fn has_kind_byte(key: &[u8], kinds: &[Kind]) -> bool {
     kinds.iter().any(|kind| kind.layout().prefix.first() == key.get(SLOT_BYTES))
 }
 
-/// Returns the length of the prefix that names a key's partition: a slot, or outside the slots a
-/// kind of row, of one Raft group if it has one. The result for a key must never change.
+/// Returns the length of the prefix that identifies a key's partition. The result for a key must
+/// never change.
+///
+/// Each slot is one partition. Among the rows that belong to no slot, each kind of row is a
+/// partition. If the keys of such a kind contain a Raft group, the kind has one partition per
+/// group.
 pub fn partition_len(key: &[u8]) -> usize {
     let of_a_group = [Kind::Applied, Kind::Outbox, Kind::Staging, Kind::Installing, Kind::Feed];
     if !key.starts_with(&RESERVED.to_be_bytes()) {
@@ -30,8 +37,11 @@ pub fn partition_len(key: &[u8]) -> usize {
     }
 }
 
-/// Returns the length of the prefix that is common to a conversation's state, messages, message ids
-/// or changes, or to a user's state. The result for a key must never change.
+/// Returns the length of the prefix that `key` shares with the rows that are scanned together with
+/// it. The result for a key must never change.
+///
+/// Such a prefix covers either a conversation's state, its messages, its message ids or its
+/// changes, or a user's state.
 pub fn prefix_len(key: &[u8]) -> Option<usize> {
     if has_kind_byte(
         key,
@@ -49,21 +59,24 @@ pub fn random_suffix_len(key: &[u8]) -> usize {
     if has_kind_byte(key, &[Kind::Message]) { MESSAGE_RANDOM_BYTES } else { 0 }
 }
 
-/// Returns whether the row is written once, with a message, and then rarely changes. A block of the
-/// unread index is not: each of its messages reads and replaces it. The result for a key must never
-/// change.
+/// Returns whether the row is written once, together with a message, and then rarely changes. The
+/// result for a key must never change.
+///
+/// A block of the unread index does not qualify, because every message in the block reads and
+/// rewrites it.
 pub fn is_history(key: &[u8]) -> bool {
     has_kind_byte(key, &[Kind::Message, Kind::MessageRef, Kind::Attachment])
 }
 
-/// Returns whether the row says which replicas this node has, how far they are, or who its peers are.
+/// Returns whether the node needs this row even to start a repair. Such rows record which replicas
+/// the node has, how far they have applied their logs, and who the node's peers are.
 pub fn is_vital(key: &[u8]) -> bool {
     key.starts_with(&RESERVED.to_be_bytes())
         && has_kind_byte(key, &[Kind::Applied, Kind::Installing, Kind::ClusterConfig])
 }
 
-/// Returns whether the key alone tells something that goes with its row: whom a user has blocked,
-/// or the hash of a push address.
+/// Returns whether the key itself reveals data that must be erased together with its row: whom a
+/// user has blocked, or the hash of a push address.
 pub fn is_key_private(key: &[u8]) -> bool {
     if has_kind_byte(key, &[Kind::Staging]) {
         return decode_staging(key).is_ok_and(|(_, final_key)| is_key_private(final_key));
@@ -72,10 +85,11 @@ pub fn is_key_private(key: &[u8]) -> bool {
         && matches!(parse(key), Ok(Key::BlockListEntry(..) | Key::PushClaim(_)))
 }
 
-/// Returns whether replacing the value `old` by `new`, or deleting it, erases content. The files and
-/// backup chunks with any older value of the row are then rewritten.
+/// Returns whether replacing the value `old` by `new`, or deleting it, erases content. If so, the
+/// files and backup chunks that hold any older value of the row are rewritten.
 ///
-/// That is assumed of every change, except of the positions and counters listed here.
+/// Every change is assumed to erase content, except changes to the positions and counters listed
+/// here.
 pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
     match parse(key) {
         Ok(
@@ -130,10 +144,12 @@ pub fn erases(key: &[u8], old: &[u8], new: Option<&[u8]>) -> bool {
     }
 }
 
-/// The reactions are the only content of a patch: edited fields have rows of their own.
+/// Returns whether the patch `new` lacks a reaction that `old` has. Reactions are the only content
+/// of a patch, because edited fields have rows of their own.
 fn loses_a_reaction(old: &[u8], new: &[u8]) -> bool {
     let [Ok(old), Ok(new)] = [old, new].map(rows::MessagePatch::decode) else { return true };
-    // Both lists are in the same order.
+    // Both lists are sorted in the same way, so one pass over `new` can check for every old
+    // reaction.
     let mut kept = new.reactions.iter();
     !old.reactions.iter().all(|reaction| kept.any(|other| other == reaction))
 }

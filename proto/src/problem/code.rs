@@ -96,8 +96,8 @@ codes! {
     MethodNotAllowed = "method_not_allowed", 405, false, "The method is not allowed here";
     /// A user or group of this name exists.
     NameTaken = "name_taken", 409, false, "The name is taken";
-    /// The order number leaves a gap; `expected` is the next one. The client must resend from
-    /// there, because retrying this message alone cannot succeed.
+    /// The order number leaves a gap; `expected` is the next order number that the server accepts.
+    /// The client must resend from that number, because retrying this message alone cannot succeed.
     OutOfOrder = "out_of_order", 409, false, "The order number leaves a gap";
     /// The send's `predecessor` is not the device's last stored message; `expected` is the
     /// fingerprint of that message.
@@ -122,14 +122,14 @@ codes! {
     StaleEpoch = "stale_epoch", 409, false, "The keys have changed";
     /// A member was removed, so a handshake must rotate the keys before the next message.
     RekeyDue = "rekey_due", 409, false, "The keys must be rotated first";
-    /// The sender of a handshake may have missed a member's removal; `expected` is the change that
-    /// it must catch up to.
+    /// The sender of a handshake may have missed a member's removal; `expected` is the number of
+    /// the change that the sender must catch up to.
     StaleMembers = "stale_members", 409, false, "The members have changed";
     /// The message is older than the conversation's retention period.
     MessageExpired = "message_expired", 410, false, "The message has expired";
     /// The invitation has expired and a new one is needed.
     InvitationExpired = "invitation_expired", 410, false, "The invitation has expired";
-    /// The events after the cursor are no longer kept.
+    /// The event feed no longer keeps the events after the cursor.
     CursorExpired = "cursor_expired", 410, false, "The cursor has expired";
     /// The account was deleted.
     UserDeleted = "user_deleted", 410, false, "The user was deleted";
@@ -165,19 +165,20 @@ codes! {
     TooManyBlocks = "too_many_blocks", 422, false, "Too many blocked users";
     /// The user has reached the limit on open reports, which is `expected`.
     TooManyReports = "too_many_reports", 422, false, "Too many open reports";
-    /// The limit on one inviter's revoked invitations to a group, `expected`, has been reached.
+    /// The inviter has reached the limit on revoked invitations to one group, which is `expected`.
     TooManyRevocations = "too_many_revocations", 422, false, "Too many revoked invitations";
     /// The asset has reached the limit on conversations that it is shared with, which is
     /// `expected`.
     TooManyGrants = "too_many_grants", 422, false, "The asset is shared with too many conversations";
     /// The user would exceed the storage quota, which is `expected`, in bytes.
     QuotaExceeded = "quota_exceeded", 422, false, "The storage quota is exceeded";
-    /// The node is not configured for this kind of push target, or is not allowed to connect to
-    /// this target or to this linked page.
+    /// Either the node is not configured for this kind of push target, or it is not allowed to
+    /// connect to the push target or to the page of a link preview.
     TargetNotAllowed = "target_not_allowed", 422, false, "The push target is not allowed";
     /// The application's before-send hook rejected the request.
     MessageRejected = "message_rejected", 422, false, "The message was rejected";
-    /// A line of an import cannot be stored; `line` is its number, from 1. Those before it were stored.
+    /// A line of an import cannot be stored; `line` is its 1-based number. The lines before it were
+    /// stored.
     InvalidLine = "invalid_line", 422, false, "A line cannot be imported";
     /// An upload chunk does not match its checksum and was discarded.
     ChecksumMismatch = "checksum_mismatch", 460, false, "The checksum does not match";

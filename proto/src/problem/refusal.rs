@@ -52,8 +52,8 @@ impl From<&Refusal> for ProblemCode {
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
             Refusal::NoSuchAsset | Refusal::NoKeyBackup => ProblemCode::NotFound,
-            // Sessions turn a stale grant into a retryable error before it gets here. Callers that
-            // cannot retry see the asset as inaccessible.
+            // A session turns `StaleGrant` into a retryable error itself, so it does not use this
+            // mapping for it. Other callers cannot retry, and see the asset as inaccessible.
             Refusal::AssetNotAccessible | Refusal::StaleGrant => ProblemCode::AssetNotAccessible,
             Refusal::TooManyGrants { .. } => ProblemCode::TooManyGrants,
             Refusal::QuotaExceeded { .. } => ProblemCode::QuotaExceeded,
@@ -199,7 +199,8 @@ mod tests {
         for refusal in Refusal::each() {
             let problem = Problem::from(&refusal);
             assert!(!problem.code.retryable(), "{refusal}: a refusal must not be retryable");
-            // The number of this one is a set of bits, which the detail spells out.
+            // For `LacksPermission`, the refusal's number is a bit set. The problem's detail
+            // describes it in words instead.
             if !matches!(refusal, Refusal::LacksPermission { .. }) {
                 assert_eq!(problem.expected.unwrap_or(0), refusal.number(), "{refusal}");
             }

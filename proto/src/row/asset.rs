@@ -1,5 +1,7 @@
 //! Encoding of the rows for assets (uploaded files): their records, resumable uploads, storage
-//! accounting, and each conversation's fencing token, which invalidates older grants of access.
+//! accounting, and each conversation's grant epoch.
+//!
+//! The grant epoch is a fencing token that invalidates older grants of access.
 
 use bytes::Bytes;
 use chat::{Asset, AssetCharge, GrantEpoch, Holder, StorageUsage, Timestamp, UserId};
@@ -22,7 +24,8 @@ pub fn encode_asset(asset: &Asset) -> Bytes {
         grants: asset.grants.keys().map(|id| convert::conversation_bytes(*id)).collect(),
         holds: asset.holds.iter().copied().collect(),
         withdrawn: asset.withdrawn,
-        // Omit all-zero grant epochs, so that the row is the same as in releases without grant epochs.
+        // If all grant epochs are zero, omit them. The row then has the same bytes as in releases
+        // that had no grant epochs.
         grant_epochs: if has_grant_epoch { grant_epochs.collect() } else { Vec::new() },
     };
     row.encode_to_vec().into()

@@ -11,7 +11,8 @@ use prost::Message as _;
 use crate::keys::EditableField;
 use crate::{DecodeError, change, convert, frames, rows};
 
-/// The row that has the text of an edit which did not change it.
+/// Where to find the text for an edit that left the message's text unchanged. Such an edit does not
+/// store the text again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextSource {
     /// The message as it was sent.
@@ -20,17 +21,19 @@ pub enum TextSource {
     Edit(ChangeNumber),
 }
 
-/// A change without the content that other rows have (decision 0094).
+/// A change as it is stored: without the content that other rows already hold (decision 0094).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredChange {
-    /// The change. A reaction has no text, and neither has an edit with a `text_source`.
+    /// The change. The text of a reaction is not stored here, nor is the text of an edit that has a
+    /// `text_source`.
     pub change: Change,
-    /// Set for an edit that kept the text, until its message is deleted or expires.
+    /// For an edit that left the text unchanged, where to find that text. It stays set until the
+    /// edited message is deleted or expires.
     pub text_source: Option<TextSource>,
 }
 
 impl StoredChange {
-    /// Drops from `change` what other rows have.
+    /// Creates the stored form of `change` by dropping the content that other rows already hold.
     pub fn new(mut change: Change, text_source: Option<TextSource>) -> Self {
         match &mut change.kind {
             ChangeKind::Reacted { reaction, .. } => reaction.clear(),
@@ -82,10 +85,11 @@ pub fn decode_change(
     Ok(StoredChange { change, text_source })
 }
 
-/// Removes `field` from `patch` and returns its row, or `None` if no edit has replaced it.
+/// Removes `field` from `patch` and returns the field's own row. Returns `None` if no edit has
+/// replaced the field.
 ///
-/// Protobuf merges concatenated messages, so [`decode_patch`] reads the whole patch from the
-/// concatenation of these rows and that of the rest.
+/// Protobuf merges concatenated messages. To read the whole patch, concatenate these field rows
+/// with the row of the remaining patch and pass the result to [`decode_patch`].
 pub fn take_edited_field(patch: &mut MessagePatch, field: EditableField) -> Option<Bytes> {
     let mut part = MessagePatch::default();
     match field {
@@ -133,12 +137,14 @@ pub fn decode_patch(bytes: &[u8]) -> Result<MessagePatch, DecodeError> {
     })
 }
 
-/// An entry of the change id index.
+/// An entry of the index that deduplicates changes by their client-chosen id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeRef {
-    /// An edit. Its row may be large, so a retry is compared with these digests.
+    /// An edit. The edit's own row may be large, so a retried request is compared with the digests
+    /// in this record instead.
     Edit(ChangeDedupRecord),
-    /// A deletion or a reaction. A retry is compared with the change itself.
+    /// A deletion or a reaction. A retried request is compared with the stored change that has this
+    /// number.
     Other(ChangeNumber),
 }
 

@@ -211,7 +211,8 @@ pub fn encode_member(member: &Member) -> Bytes {
     encode_member_progress(member, UserProgress::default())
 }
 
-/// Encodes a member of a group that [stores receipts](chat::Conversation::stores_receipts).
+/// Encodes a member together with their progress, for a group that [stores
+/// receipts](chat::Conversation::stores_receipts).
 pub fn encode_member_progress(member: &Member, progress: UserProgress) -> Bytes {
     let row = rows::Member {
         role: change::role_to_wire(member.role),
@@ -336,7 +337,8 @@ pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
     })
 }
 
-/// Encodes a user's record.
+/// Encodes a user's record in a conversation, which holds the progress of their ended devices and
+/// their unreadable ranges.
 pub fn encode_member_history(ended: &MemberHistory) -> Bytes {
     let row = rows::MemberHistory {
         delivered: ended.progress.delivered.0,
@@ -352,7 +354,7 @@ pub fn encode_member_history(ended: &MemberHistory) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// Decodes a user's record.
+/// Decodes a user's record in a conversation.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.

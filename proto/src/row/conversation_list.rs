@@ -12,7 +12,8 @@ use prost::Message as _;
 
 use crate::{DecodeError, convert, keys, rows};
 
-/// Returns all rows of a list entry, by key: its own, and the empty rows that index it.
+/// Returns all rows of a list entry with their keys: the entry's own row, and the empty rows that
+/// index it.
 pub fn list_entry_rows(
     user: &UserId,
     id: ConversationId,
@@ -214,12 +215,14 @@ pub fn decode_dormant_members(bytes: &[u8]) -> Result<BTreeSet<UserHash>, Decode
     Ok(hashes.iter().copied().map(UserHash::from_bytes).collect())
 }
 
-/// The state of a conversation that version 0.2 counts as active. Any other has no such row.
+/// The activity row of a conversation that version 0.2 considers active. Inactive conversations
+/// have no such row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
-    /// It may have changed since its members' lists got their summaries.
+    /// The conversation may have changed since its summaries were written to its members' lists.
     Active,
-    /// It has not changed since this log index, at which its shard began to send new summaries.
+    /// The conversation has not changed since this log index, at which its shard began to send new
+    /// summaries to the members' lists.
     Deactivating(u64),
 }
 

@@ -94,8 +94,8 @@ pub fn decode_applied(bytes: &[u8]) -> Result<rows::AppliedState, DecodeError> {
     Ok(row)
 }
 
-/// Returns the slots that the group owns according to its applied state. `None` means its initial
-/// slots.
+/// Returns the slots that the group owns according to its applied state. `None` means that the
+/// group still owns the slots that it started with.
 ///
 /// # Errors
 /// [`DecodeError`] if the slot range is invalid.

@@ -1,4 +1,4 @@
-//! Encoding of the application's data of a group.
+//! Encoding of the custom data that the application attaches to a group.
 
 use bytes::Bytes;
 use chat::CustomData;

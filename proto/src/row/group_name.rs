@@ -1,4 +1,4 @@
-//! Encoding of the entries of the index of groups.
+//! Encoding of the entries in the index that lists all groups by id.
 
 use bytes::Bytes;
 use chat::GroupOrigin;
@@ -6,7 +6,8 @@ use prost::Message as _;
 
 use crate::{DecodeError, rows};
 
-/// Encodes an entry of the index of groups. Without an origin it is empty, as in 0.1.
+/// Encodes an entry of the index of groups. Without an origin, the value is empty, as it was in
+/// version 0.1.
 pub fn encode_group_name(origin: Option<GroupOrigin>) -> Bytes {
     rows::GroupName { origin: group_origin_to_wire(origin) }.encode_to_vec().into()
 }

@@ -1,4 +1,5 @@
-//! Encoding of the state of a user's key backup. An entry's row is its data, without any encoding.
+//! Encoding of the state of a user's key backup. The backup's entries need no encoding: the row of
+//! an entry holds its raw data.
 
 use bytes::Bytes;
 use chat::{BackupKeyId, BackupSize, KeyBackup, KeyBackupState, Timestamp};

@@ -51,15 +51,17 @@ pub fn decode_message(
 /// An entry of the message id index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageRef {
-    /// The message has a row, with which a retry is compared.
+    /// The message is still stored under this seq. A retried send is compared with the stored
+    /// message.
     Stored(Seq),
-    /// The message has expired. This is all that remains of it.
+    /// The message has expired, and only these fields are kept.
     Expired {
         /// Its position in the conversation.
         seq: Seq,
         /// When it was accepted.
         at: Timestamp,
-        /// Its position among its device's messages, from 1.
+        /// Its order number: its position among the messages of the sending device, counting from
+        /// 1.
         order: OrderNumber,
     },
 }

@@ -11,8 +11,8 @@ use prost::Message as _;
 use crate::rows::push_target::Target as Wire;
 use crate::{DecodeError, convert, rows};
 
-/// Encodes an entry of the push user index: the user's number of registrations. The row exists only
-/// if that is at least 1.
+/// Encodes an entry of the index of users who have push registrations. The value is the user's
+/// number of registrations. A user without any has no row.
 pub fn encode_push_user(count: u32) -> Bytes {
     rows::PushUser { count }.encode_to_vec().into()
 }

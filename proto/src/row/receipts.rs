@@ -1,4 +1,5 @@
-//! Encoding of a large group's receipt summary.
+//! Encoding of a large group's receipt summary, which records how far the members have received and
+//! read the group's messages.
 
 use std::sync::Arc;
 

@@ -60,12 +60,12 @@ pub(super) fn usage_from_wire(row: rows::Usage) -> Usage {
     Usage { current, reported: row.reported }
 }
 
-/// Encodes a conversation's last report, as stored in the user's shard.
+/// Encodes the last usage that a conversation reported for a user, as stored in the user's shard.
 pub fn encode_usage_report(report: UsageReport) -> Bytes {
     usage_report_to_wire(report).encode_to_vec().into()
 }
 
-/// Decodes a conversation's last report.
+/// Decodes the last usage that a conversation reported for a user.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.

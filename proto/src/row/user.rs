@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{list_start_from_wire, list_start_to_wire};
 use crate::{DecodeError, convert, rows};
 
-/// A user's account row: the member history without its devices and conversation list, which have
-/// their own rows.
+/// A user's account row. It holds the user's state except for the devices and the conversation
+/// list, which have their own rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// How the account was created.
@@ -35,18 +35,20 @@ pub struct Account {
     pub avatar: Option<chat::Digest>,
     /// The application's own data about the user.
     pub custom: Option<chat::CustomData>,
-    /// The newest `name` claim of an issuer's token that was applied.
+    /// The newest `name` claim from a token issuer's token that was applied to the account.
     pub issuer_name: Option<chat::IssuerName>,
-    /// The latest devices of an issuer that were replaced at the device limit, and when.
+    /// The devices that were most recently evicted because the user reached the device limit, each
+    /// with the time of its eviction. Lists only devices that signed in through a token issuer.
     pub evicted_devices: BTreeMap<DeviceId, Timestamp>,
-    /// When a session was last ended from somewhere other than its own device.
+    /// When the password was last changed, or a session without a refresh token last ended. An
+    /// issuer's tokens from before this time can no longer open a session.
     pub signed_out_at: Timestamp,
-    /// When the issuer's tokens that state no time of issue were first presented.
+    /// For the issuer's tokens that have no issue time, records when each was first presented.
     #[serde(default)]
     pub undated_tokens: UndatedTokens,
     /// The last recorded activity of each device that had any.
     pub devices_last_seen: BTreeMap<DeviceId, Timestamp>,
-    /// The work that ended sessions or the account's deletion have left.
+    /// The cleanup work that is still pending after sessions ended or the account was deleted.
     pub cleanup: Cleanup,
 }
 

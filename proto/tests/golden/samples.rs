@@ -29,7 +29,8 @@ type DecodeCheck = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 pub(crate) struct Sample {
     /// The name of its line in the golden file.
     pub(crate) name: &'static str,
-    /// The output of the current encoder; `None` for a format that is only converted.
+    /// The output of the current encoder. `None` for an old format that is no longer written, and
+    /// is only read in order to convert it.
     pub(crate) bytes: Option<Vec<u8>>,
     /// Decodes the given bytes and returns an error if the result differs from the sample's value.
     pub(crate) check_decode: DecodeCheck,
@@ -53,7 +54,8 @@ where
     Sample { name, bytes: Some(bytes.as_ref().to_vec()), check_decode: Box::new(decode) }
 }
 
-/// A key or value that only 0.1 wrote. `read` must turn it into `value`.
+/// Creates a sample of a key or value that only version 0.1 wrote. `read` must turn the sample's
+/// golden bytes into `value`.
 fn retired<T: PartialEq + std::fmt::Debug + 'static>(
     name: &'static str,
     value: T,

@@ -1,4 +1,4 @@
-//! Joining nodes and registering operators.
+//! Requests and responses for adding nodes to a cluster and for registering operators.
 
 use cluster_config::{FeatureLevel, NodeSpec};
 use serde::{Deserialize, Serialize};
@@ -88,8 +88,8 @@ pub struct ClaimRequest {
     pub secret: String,
     /// The operator's name, which appears in the audit log.
     pub name: String,
-    /// The operator's future bearer token, of at least 43 characters. The client generates it, so
-    /// that it can repeat the request if the response is lost.
+    /// The bearer token that the operator will use, of at least 43 characters. The client generates
+    /// the token, so that it can repeat the request if the response is lost.
     pub token: String,
 }
 
@@ -113,13 +113,14 @@ pub struct ClaimSecret {
     pub expires_at_ms: u64,
 }
 
-/// A claim or a join token that can still be used, without its secret.
+/// An operator claim or a join token that can still be used. The secret itself is not included.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdmissionSecret {
     /// The id by which it is revoked.
     pub id: String,
-    /// The operator who created it; null if it was created on a node's host, as by `synod init`.
+    /// The operator who created it. Null if it was created locally on a node's host, for example by
+    /// `synod init`.
     pub created_by: Option<String>,
     /// How many more times it can be used.
     pub uses: u32,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A backup that now runs in the background.
+/// A backup that has been started, and continues in the background.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "schema", rename = "synod/backup-started/v1", rename_all = "camelCase")]
 pub struct BackupStarted {

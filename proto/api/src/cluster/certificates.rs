@@ -119,7 +119,8 @@ pub struct RequestedRenewals {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RotateCaRequest {
-    /// Replace only this generation, which makes the request idempotent.
+    /// The generation of the CA to replace. If that generation has already been replaced, the
+    /// request changes nothing, so it is safe to repeat.
     pub generation: Option<u64>,
     /// Only check the request and report its result.
     #[serde(default)]
@@ -167,6 +168,7 @@ pub struct TokenKeyInfo {
     /// The key's id, as in the `kid` header. It is a string because it may exceed JavaScript's safe
     /// integer range.
     pub key: String,
-    /// When its signatures expire, in Unix milliseconds; null for the key that signs.
+    /// When the tokens that this key signed stop being accepted, in Unix milliseconds. Null for the
+    /// key that currently signs new tokens.
     pub expires_at_ms: Option<u64>,
 }

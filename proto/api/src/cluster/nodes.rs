@@ -79,8 +79,8 @@ pub struct ClusterNode {
     pub state: ClusterNodeState,
     /// Whether the responding node can reach it.
     pub alive: bool,
-    /// For how long nothing has arrived from it, if it is unreachable. At most the responding
-    /// node's uptime.
+    /// If the node is unreachable, how long ago the responding node last heard from it. This is at
+    /// most the responding node's uptime.
     pub silent_seconds: Option<u64>,
     /// Whether it reports a slow disk.
     #[serde(default)]
@@ -128,7 +128,8 @@ pub struct ClusterNodeResponse {
 pub struct SetNodeStateRequest {
     /// The new state.
     pub state: TargetNodeState,
-    /// The state to undo. The request is refused if the node is in another one.
+    /// When undoing a drain or a decommission: the state that the node is expected to be in now.
+    /// The request is refused if the node is in another state.
     pub from: Option<TargetNodeState>,
     /// Only check the request and report its result.
     #[serde(default)]
@@ -152,7 +153,7 @@ pub struct NodeStateChange {
     pub dry_run: bool,
 }
 
-/// A request without other options.
+/// The body of a request whose only option is a dry run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DryRunRequest {

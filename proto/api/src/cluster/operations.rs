@@ -25,7 +25,7 @@ pub struct ConfigReload {
     pub needs_restart: Vec<String>,
 }
 
-/// The response of `POST /claim`: where an operator can redeem the claim.
+/// The response of `POST /claim`. It says where a new operator can register with the claim secret.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "schema", rename = "synod/claim/v1", rename_all = "camelCase")]
 pub struct OpenedClaim {

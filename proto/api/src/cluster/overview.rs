@@ -29,25 +29,25 @@ pub struct ClusterOverview {
     pub shards: Vec<ShardPlacement>,
     /// The names of the operators.
     pub operators: Vec<String>,
-    /// For each operator whom another one invited, the name of that other one.
+    /// Maps each operator who was invited to the name of the operator who invited them.
     #[serde(default)]
     pub invited_by: BTreeMap<String, String>,
     /// The number of join tokens that have not been used up.
     pub open_join_tokens: usize,
 }
 
-/// Who may do something. An API key acting as a user always may.
+/// Who may perform an action. An API key that acts as a user is always allowed to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Policy {
     /// Every user.
     #[default]
     Anyone,
-    /// A user who shares a group with the other one.
+    /// Only a user who shares a group with the other user.
     Contacts,
     /// Only an API key.
     Backend,
-    /// Nobody; only for `start_encryption`.
+    /// Nobody. This value is valid only for `start_encryption`.
     Nobody,
 }
 
@@ -228,8 +228,8 @@ pub struct ChangeSettingsRequest {
     /// Only validate the settings and report the result.
     #[serde(rename = "dryRun", default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// Further settings by name, for a client that leaves validation to the node. The node rejects
-    /// names that it does not know.
+    /// Further settings, given by name. This lets a client pass on settings without validating them
+    /// itself. The node rejects names that it does not know.
     #[serde(flatten)]
     #[schema(value_type = BTreeMap<String, Value>)]
     pub by_name: BTreeMap<String, proto::json::AnyValue>,
@@ -264,7 +264,7 @@ pub struct AuditQuery {
     /// The `next` of the previous page.
     #[serde(default, deserialize_with = "crate::query::cursor")]
     pub after: Option<String>,
-    /// The most records to return: 1 to 1,000, which is the default.
+    /// The most records to return, from 1 to 1,000. The default is 1,000.
     #[serde(default, deserialize_with = "crate::query::limit")]
     pub limit: Option<u32>,
 }
@@ -275,7 +275,8 @@ pub struct AuditQuery {
 pub struct AuditLog {
     /// The records, oldest first.
     pub records: Vec<AuditLogRecord>,
-    /// The value of `after` for the next page; null after the last. Any page may be short or empty.
+    /// The value of `after` for the next page; null on the last page. Any page may be short or
+    /// empty, even if more follow.
     pub next: Option<String>,
 }
 

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 pub struct ShardPlacement {
     /// The shard's Raft group.
     pub group: u32,
-    /// The first slot and the slot after the last.
+    /// The shard's range of slots: its first slot, and the slot after its last.
     pub slots: [u16; 2],
     /// The voters, the preferred leader first.
     pub voters: Vec<u64>,
@@ -23,7 +23,8 @@ pub struct ShardPlacement {
 pub struct ShardInfo {
     /// The group id; 0 is the metadata group.
     pub group: u32,
-    /// The first slot and the slot after the last; null for the metadata group.
+    /// The shard's range of slots: its first slot, and the slot after its last. Null for the
+    /// metadata group.
     pub slots: Option<[u16; 2]>,
     /// The voters in the cluster config, the preferred leader first.
     pub voters: Vec<u64>,
@@ -44,12 +45,12 @@ pub struct ShardInfo {
     pub leader: Option<u64>,
     /// The current term.
     pub term: u64,
-    /// The voters in the group's own Raft membership.
+    /// The voters according to the group's own Raft membership, as opposed to the cluster config.
     pub voters_in_force: Vec<u64>,
     /// The replicas that do not vote.
     pub learners: Vec<u64>,
-    /// The index of the last entry that the responding node applied or, if it does not hold the
-    /// shard, the replica that it asked.
+    /// The index of the last log entry that the responding node has applied. If that node does not
+    /// hold the shard, it reports the index of a replica that it asked.
     pub applied: Option<u64>,
     /// How far each replica is behind the leader; empty if the leader did not respond.
     #[serde(default)]
@@ -72,7 +73,8 @@ pub struct ReplicaLag {
 pub struct PendingSplit {
     /// The new shard.
     pub to: u32,
-    /// The first slot that moves and the slot after the last.
+    /// The range of slots that move to the new shard: the first of them, and the slot after the
+    /// last.
     pub slots: [u16; 2],
 }
 
@@ -93,12 +95,12 @@ pub struct ShardResponse {
     /// The group.
     #[serde(flatten)]
     pub shard: ShardInfo,
-    /// After a change, whether it was only simulated.
+    /// In the response to a change: whether the change was only simulated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<bool>,
 }
 
-/// A request to transfer or freeze a shard.
+/// A request to transfer a shard's leadership, or to freeze the shard so that the planner skips it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangeShardRequest {
@@ -211,7 +213,7 @@ pub enum PlanStep {
     },
 }
 
-/// The moves in progress and all that would follow.
+/// The rebalancing plan: the moves that are in progress, and all further steps that are planned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "schema", rename = "synod/plan/v1", rename_all = "camelCase")]
 pub struct RebalancePlan {
@@ -247,7 +249,8 @@ pub struct AppliedPlan {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RepairRequest {
-    /// All unreachable nodes, which are removed for good. If empty, nothing is changed.
+    /// The nodes to remove permanently. This must list all unreachable nodes. If it is empty,
+    /// nothing is changed.
     pub remove: BTreeSet<u64>,
     /// The shards that may start empty if there is no copy of them.
     pub accept_loss: BTreeSet<u32>,
@@ -259,7 +262,7 @@ pub struct RepairRequest {
 pub struct RepairPlan {
     /// The unreachable nodes.
     pub lost_nodes: BTreeSet<u64>,
-    /// The shards that have no quorum without them.
+    /// The shards that have no quorum without the unreachable nodes.
     pub shards: Vec<RepairedShard>,
     /// Whether the repair was started.
     pub started: bool,

@@ -37,7 +37,8 @@ pub struct NodeStatus {
     /// The number of shards that have a single voter although they should have more.
     #[serde(default)]
     pub single_voters: usize,
-    /// The command that the operator should run next about those shards.
+    /// The command that the operator should run next to deal with the shards that have a single
+    /// voter.
     #[serde(default = "add_a_node")]
     pub single_voters_next: String,
     /// Corruption and divergence found on this node, one sentence each.
@@ -46,8 +47,8 @@ pub struct NodeStatus {
     /// The condition of the node's disk.
     #[serde(default)]
     pub disk: DiskStatus,
-    /// Why the node sends its clients to other nodes although nobody has drained it; null if it
-    /// keeps them.
+    /// Why the node is redirecting its clients to other nodes although nobody has drained it. Null
+    /// if it is not doing so.
     pub cannot_serve: Option<String>,
     /// The backups in the node's directory.
     #[serde(default)]
@@ -55,7 +56,8 @@ pub struct NodeStatus {
     /// Why `/readyz` fails, one sentence each.
     #[serde(default)]
     pub not_ready: Vec<String>,
-    /// The zones that the cluster cannot lose.
+    /// The zones whose failure would stop some Raft groups, because they hold a majority of the
+    /// voters.
     #[serde(default)]
     pub zone_majorities: Vec<ZoneMajority>,
     /// When the certificates that the node uses expire. Version 0.2 reports none.
@@ -63,8 +65,8 @@ pub struct NodeStatus {
     pub certificates: Vec<CertificateExpiry>,
 }
 
-/// The validity period of a certificate that a node uses. Of several certificates in one file, it
-/// describes the one that expires first.
+/// The validity period of a certificate that a node uses. If a file contains several certificates,
+/// this describes the one that expires first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CertificateExpiry {
@@ -113,7 +115,7 @@ pub struct ZoneMajority {
     pub zone: String,
     /// The groups; 0 is the metadata group.
     pub groups: Vec<u32>,
-    /// Whether the ready nodes are in enough zones to avoid it.
+    /// Whether the ready nodes are spread over enough zones that no zone needs to hold a majority.
     pub avoidable: bool,
 }
 
@@ -145,7 +147,8 @@ impl NodeStatus {
     }
 }
 
-/// The condition of a node's disk. Each of the flags keeps the node from leading.
+/// The condition of a node's disk. While any of the flags is set, the node avoids leading Raft
+/// groups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskStatus {
@@ -162,7 +165,8 @@ pub struct DiskStatus {
     pub free_bytes: Option<u64>,
 }
 
-/// Which end opens a connection, as the reporting node sees it.
+/// The direction in which a connection between two nodes is opened, from the reporting node's point
+/// of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ConnectionDirection {
@@ -186,17 +190,18 @@ pub struct PeerStatus {
     /// The address of its peer port.
     #[serde(default)]
     pub peer: String,
-    /// The direction that does not work, if it is unreachable although the other one does.
+    /// If the node is unreachable because connections work in only one direction, the direction
+    /// that is blocked.
     pub blocked: Option<ConnectionDirection>,
     /// Why the host name of its peer port does not resolve; null if it does.
     pub dns_failure: Option<String>,
-    /// For how long nothing has arrived from it, if it is unreachable. At most the reporting node's
-    /// uptime.
+    /// If the node is unreachable, how long ago the reporting node last heard from it. This is at
+    /// most the reporting node's uptime.
     pub silent_seconds: Option<u64>,
-    /// A group whose move to it was given up in the last five minutes.
+    /// A Raft group whose move to this node was abandoned in the last five minutes.
     pub failed_move: Option<u32>,
-    /// Whether it is drained or being decommissioned. Only the node itself knows of a drain that
-    /// was requested on its own machine.
+    /// Whether it is drained or being decommissioned. A drain that was requested locally, on a
+    /// node's own machine, appears only in that node's own report.
     #[serde(default)]
     pub draining: bool,
     /// The recent round-trip time to it, in microseconds; null if not measured.
@@ -212,7 +217,7 @@ pub struct ShardStatus {
     /// The leader, if known.
     pub leader: Option<u64>,
     /// Whether the reporting node reaches a majority of the voters, not counting stalled ones. A
-    /// leader without one still considers itself the leader, but commits nothing.
+    /// leader without a majority still considers itself the leader, but commits nothing.
     #[serde(default = "assume_quorum")]
     pub quorum: bool,
     /// The reporting node's role in the group.
@@ -224,11 +229,12 @@ pub struct ShardStatus {
     /// The index of the last entry in the log.
     #[serde(default)]
     pub last: u64,
-    /// Whether this replica has had unapplied entries for three seconds, and has applied none.
+    /// Whether this replica is stuck: it has had entries to apply for three seconds, and has
+    /// applied none in that time.
     #[serde(default)]
     pub stalled: bool,
-    /// The voters that have lacked entries for three seconds, and have stored none. Only the
-    /// leader knows them.
+    /// The voters that have been missing log entries for three seconds, and have stored none in
+    /// that time. Only the leader knows them.
     #[serde(default)]
     pub stalled_voters: Vec<u64>,
     /// The size that the shard's leader last reported; absent for the metadata group.

@@ -14,14 +14,15 @@ use crate::sends::OutgoingMessage;
 #[derive(Serialize, ToSchema)]
 pub struct HelloFrame {
     token: String,
-    /// With a token of an external issuer: the secret random id under which this installation of the
-    /// client is one device, as in the header `Synod-Device`.
+    /// Used with a token of an external issuer: a secret random id that identifies this
+    /// installation of the client as one device. It is the same as the header `Synod-Device`.
     #[schema(min_length = 1, max_length = 255, nullable = false)]
     device: Option<String>,
     /// The resume token from an earlier connection; send an empty string to request a first one.
     #[schema(nullable = false)]
     resume: Option<String>,
-    /// Asks for `heads` frames in place of a long backlog.
+    /// Asks the node to send `heads` frames, which give a conversation's latest position, instead
+    /// of a long backlog of messages.
     #[schema(nullable = false)]
     heads: Option<bool>,
 }
@@ -29,7 +30,7 @@ pub struct HelloFrame {
 /// Sends messages and confirmations, in any combination.
 #[derive(Serialize, ToSchema)]
 pub struct PayloadFrame {
-    /// Not validated.
+    /// The id of the connection. The node does not validate it.
     #[schema(max_length = 64, nullable = false)]
     connection_id: Option<String>,
     #[schema(max_items = 256)]
@@ -39,7 +40,7 @@ pub struct PayloadFrame {
 /// Edits messages, deletes them for everyone or reacts to them. Each request gets its own result.
 #[derive(Serialize, ToSchema)]
 pub struct ChangeRequestsFrame {
-    /// Not validated.
+    /// The id of the connection. The node does not validate it.
     #[schema(max_length = 64, nullable = false)]
     connection_id: Option<String>,
     #[schema(max_items = 256)]
@@ -49,7 +50,7 @@ pub struct ChangeRequestsFrame {
 /// Reports that the user started or stopped typing. Never stored.
 #[derive(Serialize, ToSchema)]
 pub struct SetTypingFrame {
-    /// Not validated.
+    /// The id of the connection. The node does not validate it.
     #[schema(max_length = 64, nullable = false)]
     connection_id: Option<String>,
     typing: SetTyping,
@@ -58,7 +59,7 @@ pub struct SetTypingFrame {
 /// Replaces the list of users whose presence this connection watches.
 #[derive(Serialize, ToSchema)]
 pub struct WatchFrame {
-    /// Not validated.
+    /// The id of the connection. The node does not validate it.
     #[schema(max_length = 64, nullable = false)]
     connection_id: Option<String>,
     watch: WatchList,
@@ -107,7 +108,7 @@ struct ChangesConfirmation {
 struct ChangeRequest {
     /// Idempotency key: requests with the same id are applied once.
     change_id: ChangeId,
-    /// Set either this, or `conversationId` and `sequence`.
+    /// The message to change. Set either this field, or `conversationId` and `sequence`.
     #[schema(nullable = false)]
     canonical_id: Option<CanonicalId>,
     #[schema(nullable = false)]

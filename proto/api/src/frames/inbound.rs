@@ -17,22 +17,24 @@ pub enum InboundFrame {
     Token {
         /// The access token.
         token: String,
-        /// The client's name for its device, which has not been checked yet.
+        /// The id by which the client identifies its device. It has not been validated yet.
         device: Option<String>,
         /// The resume token from an earlier connection. An empty string means that the client has
-        /// none yet and wants to receive them.
+        /// no token yet, and wants the node to send it resume tokens.
         resume: Option<String>,
-        /// Whether the client asks for heads in place of a long backlog.
+        /// Whether the client asks for only each conversation's latest seq (its head) instead of a
+        /// long backlog of messages.
         heads: bool,
-        /// The rest of the frame, if any, because some clients send their token in every frame. A
-        /// parse error here does not invalidate the token.
+        /// The rest of the frame, if any. Some clients send their token in every frame, along with
+        /// other content. A parse error here does not invalidate the token.
         content: Option<Result<Box<InboundFrame>, JsonError>>,
     },
     /// `{"connection_id":"…","payload":[…]}`.
     Payload {
         /// The connection id as the client sent it. The session decides whether it must match.
         connection_id: Option<String>,
-        /// The items in payload order. An invalid item keeps its position.
+        /// The items in payload order. An invalid item appears as an error at its position in the
+        /// list.
         items: Vec<Result<PayloadItem, Box<InvalidItem>>>,
     },
     /// `{"connection_id","changes":[…]}`, with the items in list order.
@@ -86,8 +88,10 @@ pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
     Ok(InboundFrame::Token { token, device, resume, heads, content })
 }
 
-/// Replaces the `custom` field of each payload item with its text in `frame`, because a [`Value`]
-/// sorts keys and rounds large numbers. Only a frame that has such a field is parsed again.
+/// Replaces the `custom` field of each payload item with its original text in `frame`. The parsed
+/// [`Value`] is not faithful to that text, because it sorts keys and rounds large numbers.
+///
+/// This parses the frame a second time, but only if it has such a field.
 fn keep_custom_text(frame: &str, fields: &mut Map<String, Value>) {
     let Some(Value::Array(items)) = fields.get_mut("payload") else { return };
     if items.len() > PAYLOAD_ITEMS_MAX || items.iter().all(|item| item["custom"].is_null()) {
@@ -106,7 +110,8 @@ fn keep_custom_text(frame: &str, fields: &mut Map<String, Value>) {
 /// Parses the fields of a frame other than its token.
 fn parse_content(mut fields: Map<String, Value>) -> Result<InboundFrame, JsonError> {
     let connection_id = item::take_string(&mut fields, "connection_id")?;
-    // A node sends an empty payload next to other content, and a client may do the same.
+    // Ignore an empty `payload` if the frame has other content. A node includes an empty payload in
+    // such frames, and a client may do the same.
     let has_items = match fields.get("payload") {
         Some(Value::Array(items)) => !items.is_empty(),
         payload => payload.is_some(),

@@ -74,7 +74,7 @@ pub enum Recipient {
 }
 
 impl Recipient {
-    /// Returns the recipient as a response repeats it.
+    /// Returns the recipient in the form in which a response echoes it.
     pub fn destination(&self) -> Destination<'_> {
         match self {
             Self::Receiver(user) => Destination::Receiver(user.as_str()),
@@ -120,10 +120,11 @@ const MESSAGE_ID_FIELDS: [&str; 4] = ["senderId", "receiverId", "groupId", "mess
 const CONFIRM_ID_FIELDS: [&str; 3] = ["conversationId", "sequence", "change"];
 /// The identifying fields that are numbers. The others are strings.
 const NUMERIC_ID_FIELDS: [&str; 2] = ["sequence", "change"];
-/// Maximum length of a string that is echoed in an error response: that of the longest kind of id.
+/// Maximum length of a string that is echoed in an error response. It is the length limit of the
+/// longest kind of id.
 const ECHO_BYTES_MAX: usize = chat::limits::ID_BYTES_MAX;
-/// The error for an encrypted message. Accepting it would store an empty text and drop the
-/// ciphertext.
+/// The error for an encrypted message in a JSON frame. If such a message were accepted, the node
+/// would store an empty text and drop the ciphertext.
 const SEALED_UNSUPPORTED: &str =
     "encrypted messages require binary frames: use /chat?encoding=binary, QUIC or WebTransport";
 
@@ -168,9 +169,10 @@ fn can_echo(name: &str, value: &Value) -> bool {
 
 /// Returns whether an item is a confirmation.
 ///
-/// It is one if it has a position and `delivered` or `read` is true, even if it also repeats the
-/// message's fields. An item with a position field but no message content counts too, so that the
-/// error names what the confirmation lacks.
+/// An item is a confirmation if it has a position (`conversationId` with `sequence` or `change`),
+/// and `delivered` or `read` is true. That holds even if it also repeats the message's fields. An
+/// item that has any position field but no message content also counts as a confirmation, so that
+/// the error can say which confirmation field is missing.
 fn is_confirmation(fields: &Map<String, Value>) -> bool {
     let has = |field: &str| fields.contains_key(field);
     let is_true = |field: &str| fields.get(field) == Some(&Value::Bool(true));
@@ -390,8 +392,8 @@ pub(super) fn take_u64(
 /// Returns the value as a non-negative integer. `5.0` is accepted too, as in JSON Schema, because
 /// some languages write integers that way.
 pub fn whole_number(value: &Value) -> Option<u64> {
-    // A float without a fraction is formatted without a decimal point; any other float fails to
-    // parse.
+    // Convert a float by formatting it and parsing the text as an integer. A float without a
+    // fraction is formatted without a decimal point, so it parses. Any other float fails to parse.
     value.as_u64().or_else(|| value.as_f64()?.to_string().parse().ok())
 }
 

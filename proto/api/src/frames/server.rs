@@ -1,7 +1,8 @@
 //! The frames that a node sends.
 //!
-//! A frame that a client has not asked for, such as a typing indicator, has an empty `payload`,
-//! because a client that supports only messages expects one and ignores the other keys.
+//! A frame that a client has not asked for, such as a typing indicator, also has an empty
+//! `payload`. A client that supports only messages expects a `payload` in every frame, and ignores
+//! the other keys.
 
 use std::marker::PhantomData;
 
@@ -22,9 +23,9 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("the types of this crate serialize")
 }
 
-/// The text of a frame that grows item by item, so that its size is known.
+/// Builds the JSON text of a frame item by item, so that the frame's size is known at each step.
 pub struct Batch<T> {
-    /// The frame up to its last item.
+    /// The frame's JSON text, up to and including the last item that was added.
     text: Vec<u8>,
     /// The brackets that end the frame.
     suffix: Vec<u8>,
@@ -32,7 +33,8 @@ pub struct Batch<T> {
 }
 
 impl<T: Serialize> Batch<T> {
-    /// The items go into the last empty list of `frame`.
+    /// Starts a batch from `frame`. Items will be inserted into the last empty list in its JSON
+    /// text.
     fn new(frame: &impl Serialize) -> Self {
         let mut text = encode(frame);
         let list = text.windows(2).rposition(|pair| pair == b"[]").expect("the frame has a list");
@@ -46,7 +48,8 @@ impl<T: Serialize> Batch<T> {
         serde_json::to_writer(&mut self.text, item).expect("the types of this crate serialize");
     }
 
-    /// Adds the result of [`encode`] for an item, which many frames can share.
+    /// Adds an item that was already encoded with [`encode`]. This lets many frames share one
+    /// encoding of the item.
     pub fn push_encoded(&mut self, item: &[u8]) {
         if !self.is_empty() {
             self.text.push(b',');
@@ -87,7 +90,7 @@ pub struct ConnectedFrame {
 }
 
 impl ConnectedFrame {
-    /// Omits an empty `resume`, and a `reset` that is false.
+    /// Creates the frame. It omits `resume` if that is empty, and `reset` if that is false.
     pub fn new(connection_id: &str, resume: &str, reset: bool) -> Self {
         let resume = (!resume.is_empty()).then(|| resume.to_owned());
         Self { connection_id: connection_id.to_owned(), resume, reset: reset.then_some(true) }
@@ -215,7 +218,8 @@ impl ServerItem {
     }
 }
 
-/// The error for a message, with its ids as they were sent, unless mistyped or too long.
+/// The error for a rejected message. It repeats the message's ids as they were sent, except those
+/// that have the wrong type or are too long.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RejectedMessage {
@@ -250,15 +254,15 @@ pub struct RejectedConfirmation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     sequence: Option<u64>,
-    /// Replaces `sequence` if changes were confirmed.
+    /// Present instead of `sequence` if the rejected confirmation was for changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     change: Option<u64>,
     error: Error,
 }
 
-/// Changes, each sent after the messages that preceded it, and results of the client's own edits,
-/// deletions and reactions.
+/// Changes of conversations, and the results of the client's own edits, deletions and reactions.
+/// Each change is sent after the messages that preceded it.
 #[derive(Serialize, ToSchema)]
 pub struct ChangesFrame {
     #[schema(max_length = 64)]
@@ -389,9 +393,13 @@ struct Typing {
     on: bool,
 }
 
-/// The text so far of a message that is still being written. The stored message with this sender
-/// and `messageId` replaces it. Drop it if you have that message, or after 30 s without an update.
-/// An empty `messageText` withdraws it. If that comes from another member, it asks the writer to stop.
+/// The text so far of a message that is still being written.
+///
+/// The stored message with the same sender and `messageId` replaces it. Discard the partial message
+/// if you already have that stored message, or after 30 s without an update.
+///
+/// An empty `messageText` withdraws the partial message. If the empty text comes from a member
+/// other than the writer, it asks the writer to stop.
 #[derive(Serialize, ToSchema)]
 pub struct PartialFrame {
     #[schema(max_length = 64)]
@@ -480,8 +488,10 @@ impl ChannelsFrame {
     }
 }
 
-/// Skips the backlog of some conversations, for a client that asked for that. The skipped messages
-/// are in the history, and remain unconfirmed.
+/// Tells the client that the backlog of some conversations is skipped. Sent only to a client that
+/// asked for `heads`.
+///
+/// The skipped messages are in the history, and remain unconfirmed.
 #[derive(Serialize, ToSchema)]
 pub struct HeadsFrame {
     #[schema(max_length = 64)]
@@ -524,14 +534,16 @@ pub struct ListChangedFrame {
     /// Always empty.
     #[schema(max_items = 0)]
     payload: Vec<Value>,
-    /// Empty if the node may have dropped such news. The client then asks for the changes of its list.
+    /// Empty if the node may have missed some of these changes. The client should then request the
+    /// changes of its conversation list.
     #[serde(rename = "listChanged")]
     #[schema(max_items = 1)]
     list_changed: Vec<ConversationFlags>,
 }
 
 impl ListChangedFrame {
-    /// Returns the frame for the new `flags`, or for unknown ones.
+    /// Returns the frame for a conversation's new `flags`. With `None`, the frame tells the client
+    /// that flags may have changed, without saying which.
     pub fn new(connection_id: &str, flags: Option<chat::EntryFlags>) -> Self {
         let flags = flags.map(
             |chat::EntryFlags { conversation, pinned, archived, muted, mentions_only }| {
@@ -562,8 +574,8 @@ struct ConversationFlags {
     notifications: crate::conversations::NotificationLevel,
 }
 
-/// On any device, the user has deleted a conversation's history for themselves, or their mark that it is unread
-/// has changed.
+/// The user has deleted a conversation's history for themselves, or has marked or unmarked it as
+/// unread, on any of their devices.
 #[derive(Serialize, ToSchema)]
 pub struct EntryChangedFrame {
     #[schema(max_length = 64)]
@@ -597,7 +609,8 @@ impl EntryChangedFrame {
 struct ChangedEntry {
     conversation_id: ConversationId,
     marked_unread: bool,
-    /// The client discards the messages up to this sequence. Absent if the user has never deleted the history.
+    /// The client should discard the messages up to this sequence. Absent if the user has never
+    /// deleted the history.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     cleared_up_to: Option<u64>,
@@ -647,7 +660,8 @@ pub struct PresenceUpdate {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<DateTime>)]
     last_seen: Option<Option<DateTime>>,
-    /// Replaces `online` and `lastSeen` if the caller may not, or may no longer, watch this user.
+    /// Present instead of `online` and `lastSeen` if the caller is not allowed, or no longer
+    /// allowed, to watch this user.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     error: Option<Error>,
@@ -716,7 +730,8 @@ impl From<&Problem> for Error {
     }
 }
 
-/// The node is about to stop. Lists the addresses of other nodes to reconnect to.
+/// Asks the client to reconnect to another node, and lists their addresses. A node sends this when
+/// it is about to stop, is being drained, or has more than its share of the connections.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GoAwayFrame {

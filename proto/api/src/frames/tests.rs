@@ -192,7 +192,8 @@ fn echoing_a_delivery_with_a_flag_confirms_it() {
     };
     assert_eq!(parse_one(item("delivered")), confirm(false));
     assert_eq!(parse_one(item("read")), confirm(true));
-    // A change is confirmed the same way, even if it has a text.
+    // A client can confirm a change in the same way, by echoing it with a flag, even if the change
+    // has a text.
     let id = message.conversation;
     let change = json!({"conversationId": id.to_string(), "sequence": 7, "change": 2,
         "kind": "edited", "messageText": "hello", "delivered": true});

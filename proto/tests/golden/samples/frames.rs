@@ -151,7 +151,8 @@ fn change_frame(op: frames::change_message::Op) -> frame::ClientFrame {
 fn change_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     use frame::ServerFrame;
     let conversation = Bytes::copy_from_slice(direct().as_bytes());
-    // The golden line for this frame predates `retention_set`.
+    // The golden bytes of this frame were recorded before the change kind `retention_set` existed,
+    // so the newer kinds of change are left out.
     let old = changes()
         .into_iter()
         .filter(|(name, _)| !["retention_set", "updated", "pinned"].contains(name));

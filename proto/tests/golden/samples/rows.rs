@@ -319,7 +319,8 @@ pub(super) fn samples() -> Vec<Sample> {
     .collect()
 }
 
-/// Rows of dormant conversations, with the given entry and device otherwise.
+/// Samples of the rows of dormant conversations. Fields that are not set here are taken from
+/// `entry` and `device`.
 fn list_samples(entry: &ConversationListEntry, device: &Device) -> Vec<Sample> {
     let entry = ConversationListEntry {
         version: chat::ListVersion(9),
@@ -406,7 +407,7 @@ fn list_samples(entry: &ConversationListEntry, device: &Device) -> Vec<Sample> {
     ]
 }
 
-/// Rows of a channel that has the given head and member otherwise.
+/// Samples of a channel's rows. Fields that are not set here are taken from `group` and `member`.
 fn channel_samples(group: &ConversationHead, member: Member) -> [Sample; 5] {
     let channel = chat::ChannelHead {
         posting: chat::Posting::Admins,
