@@ -1,8 +1,9 @@
-//! What a message costs the default engine as history grows.
+//! Benchmarks what one message costs the default table engine as the stored history grows.
 //!
-//! `cargo bench -p synod-store --bench history -- MESSAGES [CONVERSATIONS]` writes messages of about 100
-//! bytes to random conversations, by default 100 to each, with the rows and lookups of a shard.
-//! Figures are those of the whole process, background threads included.
+//! `cargo bench -p synod-store --bench history -- MESSAGES [CONVERSATIONS]` writes messages of
+//! about 100 bytes to random conversations, by default 100 to each. It writes the same rows and
+//! does the same lookups as a shard. The measurements cover the whole process, background threads
+//! included.
 
 use std::sync::Arc;
 
@@ -77,7 +78,8 @@ fn main() {
     println!("{stored} bytes stored an expired message");
 }
 
-/// Deletes every message, and adds its order and time to the row of its id.
+/// Simulates expiry: deletes every message, and adds the message's order number and time to the row
+/// that indexes its id.
 fn expire_all(tables: &dyn Tables) {
     let mut rows = tables.view(KeyRange::new(vec![0], vec![0xff])).expect("opened");
     while let Some((key, value)) = rows.next().expect("readable") {
@@ -111,7 +113,7 @@ fn key(conversation: u64, kind: u8, rest: &[u8]) -> Vec<u8> {
 struct MessageWriter {
     draws: u64,
     last_seqs: Vec<u64>,
-    /// Made-up words, with the frequencies of Zipf's law.
+    /// Text of made-up words whose frequencies follow Zipf's law.
     prose: Vec<u8>,
 }
 
@@ -160,7 +162,7 @@ impl MessageWriter {
     }
 }
 
-/// Runs `job`, and prints what each of its `count` parts has cost.
+/// Runs `job`, which performs `count` operations, and prints the average cost of one operation.
 fn measure(what: &str, count: u64, job: impl FnOnce()) {
     let usage = || {
         let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);

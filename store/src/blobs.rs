@@ -4,9 +4,9 @@
 //! Invariant: a blob appears under its name only after all its bytes are durable. Until then it is
 //! a partial file under another name, which a restart discards unless the write was paused.
 //!
-//! A blob is stored in segments. Each is encrypted (or, without a cipher, protected by a CRC)
-//! together with the blob's name and the segment's index. A range can therefore be read on its own,
-//! and moved, modified or truncated data is detected.
+//! A blob is stored in segments. Each segment is encrypted or, if there is no cipher, protected by
+//! a CRC. The authentication tag or CRC also covers the blob's name and the segment's index. A
+//! range can therefore be read on its own, and moved, modified or truncated data is detected.
 //!
 //! Blobs are spread over directories by the first two characters of their names, which keeps each
 //! directory small enough to list.

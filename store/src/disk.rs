@@ -74,16 +74,18 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
-/// The reserve is normally the disk size divided by this.
+/// The *reserve*, the disk space that is kept free for work in progress, is normally the disk size
+/// divided by this number.
 const RESERVE_DIVISOR: u64 = 20;
-/// Lower bound of the reserve. Half of it must hold the write buffer of the tables, and the files that
-/// a compaction writes before it removes their inputs.
+/// Lower bound of the reserve. Half of the reserve must be large enough for the tables' write
+/// buffer, plus the files that a compaction writes before it removes its input files.
 const RESERVE_BYTES_MIN: u64 = 512 << 20;
-/// Caps the reserve at half of the disk: the other half cannot hold more than a compaction can
-/// rewrite into it.
+/// On a small disk, the reserve is limited to half of the disk. That is always enough for a
+/// compaction, because the data occupies at most the other half and so can be rewritten into the
+/// reserve.
 const SMALL_DISK_RESERVE_DIVISOR: u64 = 2;
-/// Upper bound of the reserve. It holds snapshots, compactions and a hundred journal segments
-/// several times over.
+/// Upper bound of the reserve. This is several times the space needed for snapshots, compactions
+/// and a hundred journal segments.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
 
 impl DiskSpace {
@@ -101,8 +103,8 @@ impl DiskSpace {
         self.free_bytes < self.reserve()
     }
 
-    /// Returns whether less than half of the reserve is free. That half is only for tables and
-    /// votes, and an operator cannot release it.
+    /// Returns whether less than half of the reserve is free. The last half of the reserve is kept
+    /// for writing tables and votes, and an operator cannot release it.
     #[must_use]
     pub fn is_critically_low(self) -> bool {
         self.free_bytes < self.reserve() / 2

@@ -37,7 +37,8 @@ pub enum StoreError {
         detail: String,
     },
     /// Some rows of the tables cannot be read on this node. Other rows are not affected, and other
-    /// replicas may well have these. See [`Tables::lost_ranges`](crate::Tables::lost_ranges).
+    /// replicas may well have intact copies. See
+    /// [`Tables::lost_ranges`](crate::Tables::lost_ranges).
     #[error(
         "some rows in `{file}` are damaged: {detail}. The node fetches them from another replica \
          if there is one; `synod health` says what remains unreadable"
@@ -119,8 +120,8 @@ pub enum StoreError {
         /// The engine's error message.
         message: String,
     },
-    /// The reader is limited to some slots, and the key is in another. The row may well exist on
-    /// another node.
+    /// The reader is limited to certain slots, and the key is not in one of them. The row may well
+    /// exist on another node.
     #[error("slot {slot} is not served by this node's replica")]
     NotLocal {
         /// The slot of the key.
@@ -166,8 +167,8 @@ impl StoreError {
         Self::Poisoned { reason: self.to_string() }
     }
 
-    /// Returns whether the process must stop. A full disk, a closed store, damaged rows and a read
-    /// of a slot that is not held are not fatal.
+    /// Returns whether the process must stop. These errors are not fatal: a full disk, a closed
+    /// store, damaged rows, and a read from a slot that is not stored locally.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         !matches!(
@@ -176,7 +177,8 @@ impl StoreError {
         )
     }
 
-    /// Returns whether this is [`StoreError::Damaged`], so that another replica may answer instead.
+    /// Returns whether this is [`StoreError::Damaged`]. In that case another replica may be able to
+    /// serve the read instead.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. })

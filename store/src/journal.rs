@@ -135,15 +135,19 @@ pub struct JournalConfig {
     /// Encrypts payloads at rest. If set, an unencrypted entry is rejected as
     /// [`StoreError::Corrupt`], because a checksum can be forged without the key.
     pub cipher: Option<Arc<dyn RecordCipher>>,
-    /// Above this number of segments, the live entries of the oldest are copied forward so that it
-    /// can be removed.
+    /// If the journal has more segments than this, it copies the live entries of the oldest segment
+    /// to the end of the journal, so that it can remove that segment.
     pub segments_max: usize,
 }
 
 impl JournalConfig {
-    /// Returns the defaults: 16 MiB segments (zero-filled in tens of milliseconds, and enough for
-    /// seconds of load), 1 MiB of cache per group (a follower that lags by less is served from
-    /// memory), no encryption, and copying forward above 16 segments.
+    /// Returns the default settings:
+    ///
+    /// - Segments of 16 MiB. One can be filled with zeros in tens of milliseconds, and lasts for
+    ///   seconds under load.
+    /// - 1 MiB of cache per group. A follower that lags by less than that is served from memory.
+    /// - No encryption.
+    /// - At most 16 segments before the live entries of the oldest are copied forward.
     #[must_use]
     pub fn new(identity: [u8; 16]) -> Self {
         Self {
@@ -183,10 +187,12 @@ pub struct JournalStats {
     pub disk_slow: bool,
     /// Whether writes have been waiting for about three seconds, and none has finished.
     pub disk_stalled: bool,
-    /// The disk is low once fewer bytes than this are free; 0 if its size is unknown.
+    /// The disk counts as low on space once fewer bytes than this are free. 0 if the disk's size is
+    /// unknown.
     pub reserve_bytes: u64,
-    /// The durable end of the journal, as one number. It never decreases, even across restarts, so
-    /// a lower value reveals a disk that was rolled back.
+    /// The position up to which the journal is durable, encoded as one number. It never decreases,
+    /// even across restarts, so a value lower than an earlier one shows that the disk was rolled
+    /// back.
     pub durable_position: u64,
 }
 
@@ -265,19 +271,24 @@ impl Journal {
         written.map(|group| group.id).collect()
     }
 
-    /// Groups whose log may lack acknowledged records, ascending: recovery cut a last batch that
-    /// may have been synced. A group stays suspect across restarts, until
-    /// [`GroupLog::clear_suspicion`] or [`Journal::accept_loss`].
+    /// Returns the groups whose log may lack acknowledged records, in ascending order.
+    ///
+    /// Groups become suspect when recovery truncates a last batch that may have been synced. A
+    /// group stays suspect across restarts, until [`GroupLog::clear_suspicion`] or
+    /// [`Journal::accept_loss`].
     #[must_use]
     pub fn suspect_groups(&self) -> Vec<u32> {
         self.inner.shared.suspects.groups()
     }
 
-    /// Clears all suspect groups, durably, and returns them. This is the operator's override: what
-    /// the cut batch held may be lost for good. Call it before any group is started. Blocks.
+    /// Durably marks all suspect groups as no longer suspect, and returns their ids. Blocks until
+    /// that is done.
+    ///
+    /// This is the operator's override: the records of the truncated batch may be lost for good.
+    /// Call it before any group is started.
     ///
     /// # Errors
-    /// When the disk fails. It can be repeated after reopening the journal.
+    /// When the disk fails. The call can be repeated after reopening the journal.
     pub fn accept_loss(&self) -> Result<Vec<u32>, StoreError> {
         let suspects = &self.inner.shared.suspects;
         let groups = suspects.groups();
@@ -335,8 +346,9 @@ impl Journal {
     /// Runs the periodic disk checks and returns whether the disk is slow, in which case other
     /// nodes should lead. A single caller should call it about ten times per second.
     ///
-    /// It also schedules a probe write if a slow disk is idle, and retries segment allocation once
-    /// a full disk has space again. Otherwise only a refused append would trigger that retry.
+    /// If a slow disk is idle, this also schedules a probe write. If a full disk has space again,
+    /// it retries the allocation of a segment; without this call, only a refused append would
+    /// trigger that retry.
     #[must_use]
     pub fn check_disk_health(&self) -> bool {
         let shared = &self.inner.shared;
@@ -359,9 +371,10 @@ impl Journal {
         SegmentScrub::start(&self.inner.shared, after)
     }
 
-    /// Marks segment `number` as corrupt. Nothing more is written to it or to older segments. Once
-    /// none of them has live entries, its file is quarantined instead of recycled. The caller must
-    /// purge the logs to get there.
+    /// Marks segment `number` as corrupt. Nothing more is written to it or to older segments.
+    ///
+    /// Once none of these segments has live entries, the corrupt segment's file is quarantined
+    /// instead of recycled. The caller must purge the logs so that this happens.
     pub fn quarantine_segment(&self, number: u32) {
         self.inner.shared.segments.mark_damaged(number);
     }
@@ -372,9 +385,11 @@ impl Journal {
         self.inner.shared.durable_position.lock().segment
     }
 
-    /// Drives the deletion of all journal files up to at least `segment`, including recycled files
-    /// and the purged entries left in them. Does not block: call it repeatedly, and purge each
-    /// group's log to its end once it returns [`RetirementState::Closed`]. A restart cancels it.
+    /// Advances the deletion of all journal files up to at least `segment`. This includes recycled
+    /// files, which may still contain purged entries.
+    ///
+    /// The call does not block, so repeat it. Once it returns [`RetirementState::Closed`], purge
+    /// each group's log to its end. A restart cancels the retirement.
     #[must_use]
     pub fn retire(&self, segment: u32) -> RetirementState {
         maintenance::retire(&self.inner.shared, segment)

@@ -2,7 +2,7 @@
 //! state) and blobs.
 //!
 //! This crate stores opaque bytes. It knows nothing about conversations or memberships, and does
-//! not interpret votes; the crates above it do.
+//! not interpret Raft votes. That is left to the crates above it.
 //!
 //! * [`Disk`] abstracts file I/O. [`FsDisk`] is the real implementation, and [`MemoryDisk`]
 //!   simulates crashes and power loss.
@@ -27,7 +27,8 @@
 //!
 //! * Callbacks run in submission order, so a vote is durable before any entry submitted after it.
 //! * A failed write or fsync of the journal is never retried. It stops all writing.
-//! * A crash loses only whole table batches, newest first.
+//! * A crash may lose the most recent batches that were written to the tables. It never loses part
+//!   of a batch, and never loses a batch while keeping a later one.
 
 #![forbid(unsafe_code)]
 

@@ -21,7 +21,7 @@ pub(crate) static DRAIN_SECONDS: LazyLock<Histogram> =
 /// Blocks of the tables that a request needed and the cache did not have.
 pub(crate) static BLOCK_CACHE_MISSES: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_tables_cache_misses_total", "kind" => "block"));
-/// Likewise, Bloom filters.
+/// Bloom filters that a request needed and the cache did not have.
 pub(crate) static FILTER_CACHE_MISSES: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_tables_cache_misses_total", "kind" => "filter"));
 

@@ -226,9 +226,11 @@ pub trait Tables: Send + Sync + 'static {
         rows_max: usize,
     ) -> Result<Vec<Row>, StoreError>;
 
-    /// Returns where the rows of `range` may begin: it has none before the returned key, and none at
-    /// all if the result is `None`. The default engine knows which [partitions](Partition) have rows,
-    /// and answers with the start of the first one without reading a file.
+    /// Returns a lower bound for the keys of the rows in `range`: no row sorts before the returned
+    /// key. `None` means that the range has no rows.
+    ///
+    /// The default engine knows which [partitions](Partition) have rows, and returns the start of
+    /// the first such partition without reading a file.
     ///
     /// # Errors
     /// As [`Tables::get`].
@@ -261,9 +263,11 @@ pub trait Tables: Send + Sync + 'static {
     /// As [`Tables::get`].
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError>;
 
-    /// Returns a snapshot of `ranges` that also knows their summaries and what has changed, or
-    /// `None` if the engine keeps neither. The ranges must be ascending, disjoint, and consist of
-    /// whole [partitions](Partition). It does not block, but starts a flush.
+    /// Returns a checkpoint: a snapshot of `ranges` that also provides the summaries of their rows
+    /// and can list what has changed. Returns `None` if the engine tracks neither.
+    ///
+    /// The ranges must be ascending, disjoint, and consist of whole [partitions](Partition). The
+    /// call does not block, but starts a flush.
     fn checkpoint(&self, _ranges: &[KeyRange]) -> Option<PendingCheckpoint> {
         None
     }
@@ -282,9 +286,11 @@ pub trait Tables: Send + Sync + 'static {
         GarbageStats::default()
     }
 
-    /// Rewrites the files that hold content that was [erased](RowLayout::erases) before the call,
-    /// and those that are mostly garbage, one at a time. Blocks for that, and while older views read
-    /// the old files; reads and writes continue. Does nothing on sled, which cannot do it.
+    /// Rewrites, one at a time, the files that hold content that was [erased](RowLayout::erases)
+    /// before the call, and the files that are mostly garbage.
+    ///
+    /// The call blocks until they are rewritten and no older view reads the old files any more.
+    /// Reads and writes continue meanwhile. It does nothing on sled, which does not support it.
     ///
     /// # Errors
     /// When the disk fails or is full, or an older view stays open for an hour.
@@ -292,12 +298,13 @@ pub trait Tables: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the engine's figures for monitoring. Only the default engine has any.
+    /// Returns the engine's statistics for monitoring. Only the default engine has any.
     fn stats(&self) -> EngineStats {
         EngineStats::default()
     }
 
-    /// Returns whether [`Tables::lost_ranges`] has work to do or ranges to report. It does not block.
+    /// Returns whether there is any known damage: either lost ranges, or damage that
+    /// [`Tables::lost_ranges`] has yet to examine. It does not block.
     fn has_damage(&self) -> bool {
         false
     }
@@ -305,10 +312,10 @@ pub trait Tables: Send + Sync + 'static {
     /// Returns the key ranges whose rows cannot be read, ascending and disjoint. Reads there fail
     /// with [`StoreError::Damaged`], also after a restart, until [`Tables::repair`] is called.
     ///
-    /// The tables know only of damage that some read has met. This call first works out which rows
-    /// that damage has cost, and so may block on the disk. Often the answer is none, for example
-    /// because the bad block held only old versions of rows. Only the default engine keeps track of
-    /// damage.
+    /// The tables know only of damage that some read has encountered. This call first works out
+    /// which rows were lost to that damage, so it may block on the disk. Often no row is lost, for
+    /// example because the bad block held only old versions of rows. Only the default engine keeps
+    /// track of damage.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -316,8 +323,9 @@ pub trait Tables: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Atomically and durably makes `rows` the only rows in `range`, and makes it readable again.
-    /// `rows` must be ascending and within `range`, and nobody else may write there meanwhile.
+    /// Atomically and durably replaces all rows in `range` with `rows`, and makes the range
+    /// readable again. `rows` must be ascending and within `range`, and nobody else may write to
+    /// the range meanwhile.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] if more damage turns up. No row has changed then, and the call can
@@ -326,8 +334,8 @@ pub trait Tables: Send + Sync + 'static {
         Err(no_damage_tracking())
     }
 
-    /// Durably makes `range` a [lost range](Tables::lost_ranges), because the caller knows that its
-    /// rows are wrong.
+    /// Durably marks `range` as a [lost range](Tables::lost_ranges). Call it when the rows in the
+    /// range are known to be wrong.
     ///
     /// # Errors
     /// As [`Tables::write`].
@@ -341,8 +349,8 @@ fn no_damage_tracking() -> StoreError {
     StoreError::Engine { engine: "other than lsm", message }
 }
 
-/// Empties the [lost ranges](Tables::lost_ranges) within `range`, whose rows nobody needs. Returns
-/// whether there were any.
+/// Empties the [lost ranges](Tables::lost_ranges) within `range`, and returns whether there were
+/// any. Use it only for a range whose rows are no longer needed.
 ///
 /// # Errors
 /// As [`Tables::repair`].

@@ -227,7 +227,8 @@ fn old_segments_are_removed_after_a_purge(dir: &mut dyn TestDir) {
         let upto = LogPosition { term: 1, node: 2, index: index - 20 };
         wait(|done| log.purge(upto, done)).expect("durable");
     }
-    // 40 x 100 x 350 bytes were written, that is about 21 segments; two or three are needed.
+    // The test wrote 40 x 100 x 350 bytes, which fill about 21 segments. Only two or three of them
+    // are still needed.
     let few = |journal: &Journal| journal.stats().segments <= 4;
     support::wait_until("old segments are removed", || few(&journal));
     assert!(journal.stats().live_bytes < 32 << 10);
@@ -245,8 +246,8 @@ fn large_purge_leaves_a_small_journal_that_opens(dir: &mut dyn TestDir) {
     for from in (0..20_000).step_by(1000) {
         wait(|done| log.append((from..from + 1000).map(empty).collect(), done)).expect("durable");
     }
-    // The newest segment's checkpoint predates the purge, so it counts far more entries than
-    // remain.
+    // The checkpoint record in the newest segment was written before this purge. So when the
+    // journal is reopened, that record describes far more entries than remain.
     wait(|done| log.purge(empty(19_998).position(), done)).expect("durable");
     support::wait_until("old segments are removed", || journal.stats().segments <= 3);
     drop((journal, log));

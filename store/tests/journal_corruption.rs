@@ -68,14 +68,16 @@ fn bit_flip_in_last_batch_truncates_only_that_batch() {
     disk.put(&name, bytes);
     let journal = open(disk.clone()).expect("a torn tail is legal");
     assert_eq!(entry_counts(&journal), (249, 250));
-    // Writing continues from there.
+    // New entries can be appended where the journal was truncated.
     wait(|done| journal.group(0).append(vec![record(0, 250, 2)], done)).expect("durable");
     journal.close();
     assert_eq!(state(&open(disk).expect("opens"), 0).last.map(|last| last.term), Some(2));
 }
 
-/// Two groups, and a last batch with one entry of `payload_bytes` that begins `shift` bytes later
-/// than it otherwise would. Returns the disk, the segment's name and the range of that batch.
+/// Writes a journal with two groups. Its last batch has one entry of `payload_bytes`, and begins
+/// `shift` bytes later than it otherwise would.
+///
+/// Returns the disk, the segment's name and the range of that batch.
 fn with_last_batch(shift: usize, payload_bytes: usize) -> (MemoryDisk, String, Range<usize>) {
     let disk = MemoryDisk::default();
     let journal = open(disk.clone()).expect("opens");
@@ -94,7 +96,8 @@ fn with_last_batch(shift: usize, payload_bytes: usize) -> (MemoryDisk, String, R
     (disk, name, start..end)
 }
 
-/// The suspect groups after `flip_bits` to a copy of the segment, whose last batch must be cut.
+/// Applies `damage` to a copy of the segment, opens the journal, and returns the suspect groups.
+/// Recovery must truncate the last batch.
 fn suspects_after(disk: &MemoryDisk, name: &str, damage: impl FnOnce(&mut [u8])) -> Vec<u32> {
     let copy = disk.copy();
     let mut bytes = disk.contents(name).expect("the file exists");
@@ -107,7 +110,7 @@ fn suspects_after(disk: &MemoryDisk, name: &str, damage: impl FnOnce(&mut [u8]))
 
 #[test]
 fn damage_to_any_byte_of_the_last_batch_makes_all_groups_suspect() {
-    // Every position of the batch relative to the sectors.
+    // Try every alignment of the batch relative to the sector boundaries.
     for shift in (0..SECTOR_BYTES).step_by(8) {
         let (disk, name, batch) = with_last_batch(shift, 16);
         for at in batch.clone().skip(shift / 8 % 8).step_by(8) {
@@ -281,7 +284,8 @@ fn missing_segment_is_rejected_and_named() {
             names[missing]
         );
     }
-    // Remove the last segment with entries. Its predecessor's seal shows that it existed.
+    // Remove the last segment that has entries. Recovery must notice, because the previous segment
+    // is sealed, which proves that it had a successor.
     let (disk, names) = filled_journal();
     let (last, _) = last_used_segment(&disk, &names);
     for name in names.iter().filter(|name| **name >= last) {
@@ -360,8 +364,8 @@ fn no_single_bit_flip_yields_wrong_entries() {
         files.iter().for_each(|(bytes, name)| disk.put(name, bytes.clone()));
         disk.put(name, bad);
         match open(disk) {
-            // The flip hit padding, the tail, stale data in a recycled file, or a segment that was
-            // about to be removed.
+            // Opening succeeds only if the flipped bit was in padding, the tail, stale data in a
+            // recycled file, or a segment that was about to be removed.
             Ok(journal) => {
                 let explained =
                     [full, cut].iter().any(|state| state.difference(&journal, 3).is_none());

@@ -269,7 +269,7 @@ fn full_disk_rejects_entries_but_accepts_votes_truncations_and_purges() {
         journal = support::open(disk.clone()).expect("opens on a full disk");
         assert_eq!(state(&journal, 1).vote, Some(Bytes::from(vec![restart; 16])));
     }
-    // A purge alone frees space.
+    // Purging is enough to free space; the disk is not enlarged.
     let log = journal.group(1);
     let upto = log.position(last - 5).expect("the entry exists");
     wait(|done| log.purge(upto, done)).expect("a full disk accepts purges");
@@ -382,8 +382,8 @@ fn plaintext_entry_is_rejected_by_recovery_and_by_reads() {
         (disk, journal)
     };
     let is_rejected = |error: Option<StoreError>| matches!(error, Some(StoreError::Corrupt { detail: what, .. }) if what.contains("not encrypted"));
-    // The forged entry has valid checksums and the length of the encrypted one below. Writing it
-    // needs no key.
+    // Forge an unencrypted entry, which needs no key. It has valid checksums, and the same length
+    // as the encrypted entry that is written below.
     let (forged, journal) = write(config(), b"a forged entry");
     journal.close();
     assert!(is_rejected(Journal::open(Arc::new(forged.clone()), encrypted_config(0x5a)).err()));

@@ -83,7 +83,8 @@ impl CrashSimulation {
         for _ in 0..self.rng.below(200) {
             self.workload.submit_random_call(journal);
             for _ in 0..self.rng.below(3) {
-                // A busy disk never gets to maintenance, so the writer creates segments on demand.
+                // On a busy disk, step only if writes are queued. Maintenance then never runs, so
+                // the writer has to create segments on demand.
                 if !busy || journal.stats().queued_bytes > 0 {
                     journal.step();
                 }

@@ -93,7 +93,8 @@ fn damage_to_the_last_batch_after_a_retirement_does_not_lose_the_journal() {
     durably(|done| log.purge(record(0, "").position(), done));
     retire_until(&journal, segment, RetirementState::Removed);
 
-    // A copy, because closing writes one more batch and a crash does not.
+    // Simulate a crash by copying the segment while the journal is open. Closing the journal would
+    // write one more batch, which a crash does not.
     let name = format!("{:08}.segment", journal.active_segment());
     let mut bytes = std::fs::read(directory.path().join(&name)).expect("readable");
     let last_batch = bytes.windows(4).rposition(|window| window == BATCH_MAGIC).expect("a batch");

@@ -222,7 +222,7 @@ fn readers_never_see_half_a_batch(variant: EngineVariant) {
             }
         });
         let _stop = StopOnDrop(&done);
-        // Open one view early, and always keep one unread.
+        // Open one view early, and keep at least one unread view open at all times.
         let mut views = vec![tables.view(full_range()).expect("a view")];
         for read_number in 0..30 {
             let seen = match read_number % 3 {

@@ -73,7 +73,7 @@ fn child_writes_until_it_is_killed() {
         writeln!(out, "flushed {flushed}").and_then(|()| out.flush()).is_ok()
     };
     let written = AtomicU64::new(count(&*tables).expect("read"));
-    // Opening made the recovered state durable.
+    // Opening the tables made the recovered state durable, so report it as flushed.
     assert!(report_flushed(written.load(Ordering::SeqCst)));
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -148,8 +148,10 @@ impl ChildWriter {
         last.max(self.last_reported())
     }
 
-    /// Lets the child write for `duration` and cuts the power. Returns the last batch reported as
-    /// flushed before the cut, because an fsync that races with the cut may falsely succeed.
+    /// Lets the child write for `duration` and cuts the power. Returns the last batch that was
+    /// reported as flushed before the cut.
+    ///
+    /// Later reports are ignored, because an fsync that races with the cut may falsely succeed.
     fn cut_power_after(mut self, duration: Duration, disk: &power::LoopbackDisk) -> u64 {
         let last = self.write_for(duration);
         let last = last.max(self.last_reported());
@@ -312,10 +314,12 @@ fn lsm_keeps_flushed_batches_when_power_fails() {
     assert!(violations.is_empty(), "{violations:?}");
 }
 
+/// Checks that sled never shows a state that never existed after a power cut.
+///
 /// Sled reuses space in its file before the replacement data is durable, which no extra fsync can
-/// fix: about one power cut in a hundred leaves it corrupt or rolled back. It must then report an
-/// error or show an older state, which a node detects at startup if its log was purged beyond the
-/// applied index. It must never show a state that never existed.
+/// fix. About one power cut in a hundred leaves it corrupt or rolled back. It must then either
+/// report an error or show an older state. A node detects an older state at startup if its log was
+/// purged beyond the applied index.
 #[test]
 fn sled_never_shows_an_invalid_state_when_power_fails() {
     let Some(violations) = cut_power_repeatedly(SLED, true) else { return };

@@ -38,7 +38,7 @@ pub struct FsBlobDirs {
 }
 
 impl FsBlobDirs {
-    /// Uses subdirectories of `root`, which is created along with the first one.
+    /// Uses subdirectories of `root`. `root` itself is created when the first subdirectory is.
     #[must_use]
     pub fn new(root: PathBuf) -> Self {
         Self { root, open: Mutex::default() }

@@ -24,8 +24,8 @@ const MAGIC: &[u8; 7] = b"SYNBLOB";
 const VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;
 
-/// A segment's role in its blob. The tail of a paused write is rewritten when it becomes a middle
-/// or last segment.
+/// A segment's role in its blob. The unfinished last segment of a paused write (its *tail*) is
+/// rewritten when it becomes a middle or last segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentRole {
     /// More segments follow.

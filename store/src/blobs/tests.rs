@@ -88,7 +88,8 @@ fn modified_truncated_or_renamed_blob_fails_to_read() {
         blob.read(0, usize::try_from(blob.bytes()).expect("small"))
     };
     assert!(read(NAME).is_ok());
-    // Truncate at a segment boundary, where the file length alone is valid.
+    // Truncate at a segment boundary. The file then has a valid length, so the length alone does
+    // not reveal the truncation.
     let cut = intact.len() - SEGMENT_BYTES - 4;
     disk.put(NAME, intact[..cut].to_vec());
     assert!(read(NAME).is_err());
@@ -212,7 +213,8 @@ proptest! {
             prop_assert_eq!(replayed.len() as u64, writer.bytes());
             let have = usize::try_from(writer.bytes()).expect("small");
             if have > written {
-                // Unsynced filler survived, and it is not part of `content`.
+                // Some of the filler bytes that were appended without a sync survived the power
+                // loss. They are not part of `content`, so this test case cannot continue.
                 return Ok(());
             }
             writer.append(&content[written..written + step]).expect("enough space");

@@ -12,8 +12,8 @@ use super::format::{BlobLayout, SEGMENT_BYTES, SegmentCodec, SegmentRole};
 use crate::disk::{Disk, DiskFile, DiskSpace};
 use crate::error::StoreError;
 
-/// Segments written between two fsyncs (16 MiB). Otherwise a large blob would be flushed in one
-/// burst at its end, delaying all other fsyncs on the disk.
+/// The number of segments written between two fsyncs (16 MiB). Without these periodic fsyncs, a
+/// large blob would be flushed in one burst at its end, delaying all other fsyncs on the disk.
 const SEGMENTS_PER_SYNC: u64 = 256;
 
 /// Writes one blob to a partial file. Dropping a new writer without calling [`BlobWriter::finish`]
@@ -42,8 +42,8 @@ struct ActiveWriteGuard {
 }
 
 impl ActiveWrites {
-    /// Must be called before the file is created: until then, a file of this name counts as
-    /// abandoned and may be removed.
+    /// Records that this process is writing `file`. Call it before creating the file, because an
+    /// unregistered partial file counts as abandoned and may be removed.
     fn register(self: &Arc<Self>, file: &str) -> ActiveWriteGuard {
         self.0.lock().insert(file.to_owned());
         ActiveWriteGuard { active_writes: Arc::clone(self), file: file.to_owned() }
@@ -57,7 +57,7 @@ impl ActiveWrites {
             return Ok(false);
         }
         match dir.remove(file) {
-            // The write finished after the file was listed.
+            // The file is gone because its write finished after the caller listed the directory.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             removed => removed.map(|()| true),
         }
@@ -143,8 +143,8 @@ impl BlobWriter {
         if end <= length { read().ok() } else { None }
     }
 
-    /// Reads the partial last segment saved by [`BlobWriter::pause`]. It is empty if the file has
-    /// grown past that segment since.
+    /// Reads the partial last segment that [`BlobWriter::pause`] saved. Returns no data if the main
+    /// file has since grown past that segment.
     fn read_paused_tail(&self) -> Result<Vec<u8>, StoreError> {
         let failed = |error| self.codec.io_error("read", &error);
         let file = match self.dir.open(&tail_file_name(&self.name)) {
@@ -205,8 +205,8 @@ impl BlobWriter {
     /// If the disk fails.
     pub fn pause(&mut self) -> Result<(), StoreError> {
         self.sync()?;
-        // The tail goes to a separate file that is replaced atomically, because later appends would
-        // overwrite it in the main file.
+        // Save the partial last segment (the tail) in a separate file, which is replaced
+        // atomically. In the main file, later appends would overwrite it.
         let name = tail_file_name(&self.name);
         let part = format!("{}{PARTIAL_SUFFIX}", tail_file_name(&self.name));
         let failed = |error| self.codec.io_error("write", &error);

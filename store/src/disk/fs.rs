@@ -1,7 +1,7 @@
 //! [`Disk`] implementation for one directory of a real file system, with real threads.
 //!
-//! It never retries. It rejects network file systems by default,
-//! because their fsync and locking guarantees are unreliable.
+//! It never retries a failed operation. It rejects network file systems by default, because their
+//! fsync and locking guarantees are unreliable.
 
 use super::{Disk, DiskFile, DiskLock, DiskSpace, DiskThread, ExecutionMode, FileLock, ThreadTask};
 use crate::error::StoreError;
@@ -25,8 +25,8 @@ const NETWORK_FILE_SYSTEMS: [u64; 6] = [
     0x0102_1997, // 9P
 ];
 
-/// How long a reading of the free space is reused. It is checked for every append, and no disk uses
-/// up the reserve in this time.
+/// How long a measurement of the free space is cached. Caching is needed because every append
+/// checks the free space. It is safe because no disk can fill up its reserve in so short a time.
 const SPACE_AGE_MAX: Duration = Duration::from_millis(50);
 
 /// A directory on a real file system.
@@ -86,7 +86,8 @@ impl FsDisk {
         Self { dir: dir.into(), writable: false, is_timed: true, space: Arc::default() }
     }
 
-    /// Leaves its fsyncs out of the latency metric, which is about those that a client waits for.
+    /// Excludes this disk's fsyncs from the latency metric, which should only cover the fsyncs that
+    /// a client waits for.
     pub(crate) fn for_background_writes(self) -> Self {
         Self { is_timed: false, ..self }
     }
@@ -118,7 +119,8 @@ impl DiskFile for FsFile {
         use rustix::io::{ReadWriteFlags, preadv2};
 
         let len = buffer.len();
-        // A file system that lacks the flag returns an error, as does a page that is not cached.
+        // The call fails if a page is not cached, and also if the file system does not support
+        // `NOWAIT`.
         preadv2(&self.file, &mut [io::IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
             == Ok(len)
     }
@@ -247,7 +249,8 @@ mod tests {
         let file = disk.create("file").expect("created");
         file.write_at(b"0123456789", 0).expect("written");
         let mut buffer = [0; 4];
-        // Some file systems, such as tmpfs, cannot read in this way at all.
+        // The read is allowed to fail, because some file systems, such as tmpfs, do not support
+        // non-blocking reads.
         assert!(!file.read_without_waiting(&mut buffer, 3) || buffer == *b"3456");
         assert!(!file.read_without_waiting(&mut buffer, 8), "the file ends after two bytes");
     }

@@ -285,8 +285,8 @@ impl DiskState {
         apply_dir_change(&mut self.names, change);
     }
 
-    /// Frees inodes that have no open handle and no name, neither now nor after any possible power
-    /// loss.
+    /// Frees the inodes that can no longer be reached: they have no open handle and no name, and no
+    /// power loss could bring a name back.
     fn free_unreferenced_inodes(&mut self) {
         let created = self.unsynced.iter().filter_map(|change| match change {
             DirChange::Create(_, inode) => Some(inode),

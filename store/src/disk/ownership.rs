@@ -39,7 +39,8 @@ fn chown_to_dir_owner(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Uses file descriptors instead of paths, because the directory's owner could swap in a symlink.
+/// Gives the root-owned files under `dir` to `owner`. It uses file descriptors instead of paths,
+/// because the directory's owner could replace a path with a symlink in the meantime.
 fn chown_recursively(dir: BorrowedFd<'_>, owner: &Stat) -> io::Result<()> {
     let user = Uid::from_raw(owner.st_uid);
     let group = Gid::from_raw(owner.st_gid);
@@ -82,7 +83,8 @@ mod tests {
         let path_of = |name: &str| dir.path().join(name);
         let uid_of = |path: &Path| fs::symlink_metadata(path).expect("the file exists").uid();
         let own_uid = uid_of(outside_file.path());
-        // Only root may do this. Any other user owns all the files anyway.
+        // This succeeds only for root. If the test runs as another user, that user owns all the
+        // files anyway.
         let _ = chown(dir.path(), Some(NON_ROOT_UID), Some(NON_ROOT_UID));
         let make = |name: &str| {
             fs::create_dir_all(path_of(name)).expect("writable");

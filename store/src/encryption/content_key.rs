@@ -102,7 +102,8 @@ impl ContentKey {
         );
         let length = opened.map_err(|_| DecryptError::AuthenticationFailed)?.len();
         plaintext.truncate(length);
-        // The tag implies this, unless a holder of the key encrypted the chunk under a wrong id.
+        // Check the id although the authentication tag was valid. The tag normally implies that the
+        // id matches, but someone who has the key could have encrypted the chunk under a wrong id.
         if self.chunk_id(&plaintext) != *chunk_id {
             return Err(DecryptError::AuthenticationFailed);
         }

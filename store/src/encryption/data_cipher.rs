@@ -102,7 +102,9 @@ impl DataCipher {
         let id = key.id;
         keys.push(key);
         if let Err(error) = key_ring::write(&self.path, &keys, &node_key, &*self.entropy) {
-            // The file may now hold either ring. An unused key in it is harmless.
+            // The write failed, so the file may hold either the old or the new ring. Keep using the
+            // old ring. If the file does contain the new key, that key is simply never used, which
+            // is harmless.
             keys.pop();
             return Err(error);
         }

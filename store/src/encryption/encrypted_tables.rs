@@ -1,5 +1,7 @@
 //! A [`Tables`] wrapper that encrypts values. Keys stay in plaintext, because ordering and range
-//! scans depend on them. The default engine does not need it: it encrypts whole blocks.
+//! scans depend on them.
+//!
+//! The default engine does not need this wrapper, because it encrypts whole blocks itself.
 
 use std::sync::Arc;
 

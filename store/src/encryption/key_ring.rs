@@ -39,8 +39,8 @@ pub(super) struct DataKey {
 }
 
 impl DataKey {
-    /// Generates a key whose id is not in `existing`. Ids are random, so that a ring recreated by
-    /// mistake is recognized as a different one.
+    /// Generates a key whose id is not in `existing`. Ids are random, so that if the key ring is
+    /// recreated by mistake, its new keys are not confused with the old ones.
     pub(super) fn generate(entropy: &dyn Entropy, existing: &[Self]) -> Self {
         let mut id = [0; 4];
         loop {
@@ -168,7 +168,8 @@ fn unwrap_key(entry: &[u8], wrapping_key: &LessSafeKey) -> Option<DataKey> {
     Some(DataKey::new(id, <[u8; KEY_BYTES]>::try_from(&*bytes).ok()?))
 }
 
-/// Binds a wrapped key to its id, so that entries cannot be swapped.
+/// Returns the associated data for wrapping a key. It binds the wrapped key to its id, so that the
+/// ring's entries cannot be swapped.
 fn associated_data(id: KeyId) -> Vec<u8> {
     [b"synod data key ".as_slice(), &id.0.to_be_bytes()].concat()
 }

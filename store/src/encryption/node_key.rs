@@ -83,7 +83,7 @@ fn create_key_file(path: &Path, entropy: &dyn Entropy) -> io::Result<()> {
     file.sync_all()?;
     match std::fs::hard_link(&temp_path, path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            // This file system does not support hard links.
+            // The file system does not support hard links, so fall back to renaming.
             std::fs::rename(&temp_path, path)?;
         }
         _ => std::fs::remove_file(&temp_path)?,
@@ -91,7 +91,8 @@ fn create_key_file(path: &Path, entropy: &dyn Entropy) -> io::Result<()> {
     super::key_ring::sync_parent(path)
 }
 
-/// Only warns, because orchestrators mount credentials with permissions of their own.
+/// Warns if other users can access the key file. This is not an error, because orchestrators mount
+/// credentials with permissions of their own.
 fn warn_if_accessible_to_others(file: &File, path: &Path) {
     if let Ok(metadata) = file.metadata()
         && metadata.permissions().mode() & 0o077 != 0

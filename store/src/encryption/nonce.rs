@@ -3,8 +3,8 @@
 //!
 //! A nonce is a random 64-bit prefix, chosen at process start, followed by a 32-bit counter. When
 //! the counter is exhausted, a new prefix is chosen. Among n prefixes under one key, two collide
-//! with probability n²/2^65. That is below 2^-24 after a million starts (or 2^52 encrypted values,
-//! at one prefix per 2^32).
+//! with probability n²/2^65. That is below 2^-24 for a million prefixes, which corresponds to a
+//! million process starts, or to 2^52 encrypted values at 2^32 values per prefix.
 //!
 //! Fully random 96-bit nonces would allow only 2^32 values per key, which a busy node encrypts in
 //! two days. A 32-bit prefix would collide after about 65,000 starts.

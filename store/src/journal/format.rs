@@ -18,12 +18,14 @@ pub(crate) const SEGMENT_HEADER_BYTES: usize = 4096;
 pub(crate) const BATCH_HEADER_BYTES: usize = 40;
 /// Size of a record header, which precedes the payload.
 pub(crate) const RECORD_HEADER_BYTES: usize = 40;
-/// Batches start at multiples of this, which is the step size when searching for one.
+/// Batches start at offsets that are multiples of this. A search for a batch therefore advances in
+/// steps of this size.
 pub(crate) const BATCH_ALIGN: usize = 8;
 /// Maximum payload of one record. The higher layers limit entries to far less.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
-/// Offset of the second checksum in a segment header, which also covers the initial file length.
+/// The offset of the second checksum in a segment header. Unlike the first checksum, it also covers
+/// the initial file length.
 const INITIAL_LEN_CHECKSUM_OFFSET: usize = 56;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"SYNODJNL";
@@ -68,7 +70,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) identity: [u8; 16],
     /// Segment number, never reused within a journal.
     pub(crate) segment: u32,
-    /// Incremented when the journal is reopened; this is the value at the segment's creation.
+    /// The journal's epoch when the segment was created. The epoch is incremented each time the
+    /// journal is reopened.
     pub(crate) epoch: u64,
     /// File length when the segment was created; the file never shrinks. 0 if written by a release
     /// that did not record it.
@@ -101,7 +104,8 @@ impl SegmentHeader {
         page
     }
 
-    /// Checks the version before the checksum, whose position may differ between versions.
+    /// Decodes a header page. The version is checked before the checksum, because the checksum's
+    /// position may differ between versions.
     pub(crate) fn decode(page: &[u8]) -> Result<Self, SegmentHeaderError> {
         let damaged = SegmentHeaderError::Damaged;
         if page.get(..8) != Some(SEGMENT_MAGIC.as_slice()) {
@@ -162,12 +166,13 @@ pub(crate) struct BatchHeader {
     pub(crate) records: u32,
     /// Checksum over the checksums of the records.
     pub(crate) body_checksum: u32,
-    /// [`FLAG_CHECKPOINT`], [`FLAG_SEAL`].
+    /// A combination of [`FLAG_CHECKPOINT`] and [`FLAG_SEAL`].
     pub(crate) flags: u32,
 }
 
 impl BatchHeader {
-    /// Writes the header to the start of `buffer` and returns its chain value.
+    /// Writes the header to the start of `buffer`, and returns its checksum. This is the *chain
+    /// value* that the next batch's header stores.
     pub(crate) fn encode(&self, buffer: &mut [u8], salt: Salt, offset: u64) -> u32 {
         put_u32(buffer, 0, BATCH_MAGIC);
         put_u32(buffer, 4, self.bytes);
@@ -193,8 +198,8 @@ impl BatchHeader {
         Self::decode_for_offset(segment.get(offset..)?, salt, offset)
     }
 
-    /// Decodes the header at the start of `bytes` if it was encoded for `offset`, wherever it was
-    /// actually found.
+    /// Decodes the header at the start of `bytes`, provided that it was encoded for `offset`. The
+    /// bytes themselves may have been found at another offset.
     pub(crate) fn decode_for_offset(
         bytes: &[u8],
         salt: Salt,
@@ -271,7 +276,7 @@ pub(crate) struct RecordHeader {
     pub(crate) kind: RecordKind,
     /// The caller-defined type of an entry.
     pub(crate) entry_kind: u8,
-    /// [`FLAG_ENCRYPTED`], [`FLAG_NO_POSITION`].
+    /// A combination of [`FLAG_ENCRYPTED`] and [`FLAG_NO_POSITION`].
     pub(crate) flags: u8,
     /// The Raft group.
     pub(crate) group: u32,
@@ -305,8 +310,9 @@ impl RecordHeader {
         RECORD_HEADER_BYTES + self.payload_len as usize
     }
 
-    /// Encodes the header with a checksum of the content only. The writer, which alone knows the
-    /// record's offset, completes it with [`RecordHeader::finalize_checksum`].
+    /// Encodes the header with a preliminary checksum that covers only the content. Only the writer
+    /// knows the record's offset, so it completes the checksum with
+    /// [`RecordHeader::finalize_checksum`].
     pub(crate) fn encode(&self, payload: &[u8]) -> [u8; RECORD_HEADER_BYTES] {
         debug_assert_eq!(self.payload_len as usize, payload.len());
         let mut header = [0; RECORD_HEADER_BYTES];

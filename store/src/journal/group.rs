@@ -19,7 +19,8 @@ pub(crate) struct IndexSlot {
     pub(crate) node: u64,
     /// Location on disk. Its segment is 0 until the writer publishes it.
     pub(crate) location: RecordLocation,
-    /// Distinguishes this entry from a truncated one with the same index.
+    /// The group's generation when this entry was appended. A truncation increments the generation,
+    /// so it distinguishes this entry from a truncated one with the same index.
     pub(crate) generation: u32,
     pub(crate) entry_kind: u8,
 }
@@ -32,7 +33,8 @@ pub(crate) struct Group {
 
 /// A group's metadata, entry index and payload cache.
 pub(crate) struct LogIndex {
-    /// Includes all submitted calls, so it runs ahead of the writer's copy.
+    /// The metadata after all submitted calls, including those that are not written yet. It is
+    /// therefore ahead of the writer's copy.
     pub(crate) metadata: GroupMetadata,
     slots: VecDeque<IndexSlot>,
     /// Payloads of the newest entries.
@@ -70,7 +72,8 @@ impl Group {
             };
             let is_current = match kind {
                 RecordKind::Entry => slot.generation == generation && !slot.location.is_known(),
-                // Use the copy only if the entry was not replaced after it was copied.
+                // A `Moved` record is a copy of an entry. Use its location only if the entry was
+                // not replaced after it was copied.
                 RecordKind::Moved => slot.generation <= generation && slot.location.is_known(),
                 _ => false,
             };
@@ -110,7 +113,8 @@ impl LogIndex {
         self.cache.get(at.checked_sub(self.slots.len() - self.cache.len())?)
     }
 
-    /// Returns the position of `index` if it is an entry or the purged position.
+    /// Returns the position of `index` if the log has an entry at that index, or if it is the last
+    /// purged index.
     pub(crate) fn position(&self, index: u64) -> Option<LogPosition> {
         if let Some(purged) = self.metadata.purged.filter(|purged| purged.index == index) {
             return Some(purged);
@@ -151,7 +155,9 @@ impl LogIndex {
             self.cache_bytes -= self.cache.pop_front().map_or(0, |payload| payload.len());
         }
         if self.slots.len() > entry_count {
-            // Invalidates locations that the writer has yet to publish for the truncated entries.
+            // Entries are being truncated, and the writer may not have published their locations
+            // yet. Start a new generation, so that those locations are not attached to new entries
+            // with the same indexes.
             self.generation += 1;
         }
         while self.slots.len() > entry_count {

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A read restarts if a segment is removed under it. That happens at most twice per entry: when it
-/// is copied and when it is purged.
+/// Maximum attempts of one read. A read restarts if a segment is removed while it is being read.
+/// That happens at most twice per entry: after the entry is copied forward, and after it is purged.
 const READ_ATTEMPTS_MAX: usize = 8;
 
 /// Handle to one Raft group's log. Cheap to clone.
@@ -46,15 +46,16 @@ impl GroupLog {
         self.group.id
     }
 
-    /// Appends entries. They are readable on return, and `done` runs after the fsync. If it reports
-    /// [`StoreError::Full`], the log is unchanged.
+    /// Appends entries. They can be read as soon as this returns, and `done` runs after the fsync.
+    /// If `done` receives [`StoreError::Full`], the log is unchanged.
     ///
     /// # Panics
     /// If the first index does not follow the last entry, or the indexes have gaps.
     pub fn append(&self, mut records: Vec<LogRecord>, done: CompletionCallback) {
         self.shared.queue.wait_for_capacity();
-        // A payload may be a slice of a much larger buffer, such as a packet with entries of many
-        // groups. The cache counts only the payload, so it must not keep that buffer allocated.
+        // Copy each payload. It may be a slice of a much larger buffer, such as a packet with
+        // entries of many groups. The cache accounts only for the payload's own size, so it must
+        // not keep that larger buffer allocated.
         for record in &mut records {
             record.payload = Bytes::copy_from_slice(&record.payload);
         }
@@ -287,9 +288,11 @@ impl GroupLog {
         self.group.lock().position(index)
     }
 
-    /// Declares that this log again holds everything that a cut batch may have held (see
-    /// [`super::Journal::suspect_groups`]). It takes effect at once, and across restarts only
-    /// after all that was submitted so far is durable.
+    /// Declares that this log is complete again: it has every record that it may have lost when
+    /// recovery truncated the last batch (see [`super::Journal::suspect_groups`]).
+    ///
+    /// The group stops being suspect immediately. The change survives a restart only once
+    /// everything submitted so far is durable.
     pub fn clear_suspicion(&self) {
         if self.shared.suspects.clear(self.group.id) {
             super::maintenance::remove_marker_when_durable(&self.shared, self.group.id);

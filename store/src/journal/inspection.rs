@@ -1,5 +1,5 @@
-//! Read-only inspection of a stopped node's journal. It reports what recovery would find, but
-//! creates no lock file, cuts no tail and rewrites nothing.
+//! Read-only inspection of a stopped node's journal. It reports what recovery would find, but does
+//! not create a lock file, truncate a damaged last batch or rewrite anything.
 
 use std::collections::BTreeMap;
 

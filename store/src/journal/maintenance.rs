@@ -1,7 +1,9 @@
-//! Background maintenance of the journal: preallocates the next segment, removes segments that are
-//! no longer needed, and copies the few live entries of an old segment forward when it prevents
-//! many others from being removed. It also retires segments, probes a slow disk and removes the
-//! markers of groups that are no longer suspect.
+//! Background maintenance of the journal.
+//!
+//! It preallocates the next segment and removes segments that are no longer needed. If a few live
+//! entries in an old segment keep many segments from being removed, it copies those entries
+//! forward, to the end of the journal. It also retires segments, probes a slow disk, and removes
+//! the marker files of groups that are no longer suspect.
 //!
 //! At most one task of each kind runs at a time. A segment is removed only after a durable record
 //! says that it is not needed. Entries are copied only while less than half of all segment bytes
@@ -21,8 +23,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Bytes copied forward per task, so that the copies do not delay other groups' entries for long.
 const RELOCATE_BYTES_MAX: usize = 256 << 10;
-/// Number of consecutive batches that carry a `Dropped` record. Recovery may cut the last batch; if
-/// that held the only copy, the removed segments would look lost.
+/// Number of consecutive batches that each carry a copy of a `Dropped` record, which says that the
+/// segments before a given one are no longer needed.
+///
+/// Recovery may truncate the last batch. If that batch held the only copy of the record, the
+/// removed segments would look as if they had been lost.
 const DROP_RECORD_COPIES: u32 = 2;
 
 /// A background task. Tasks are idempotent, so the queue is a set.
@@ -34,11 +39,12 @@ enum MaintenanceTask {
     Remove(u32),
     /// Copy the live entries of this segment forward.
     Relocate(u32),
-    /// Retire all segments (mark them for deletion), unless this one is retired already.
+    /// Retire all segments (mark them for deletion). Does nothing if the given segment is already
+    /// retired.
     Retire(u32),
     /// Measure the latency of a slow, idle disk.
     ProbeDisk,
-    /// Remove the marker of a group that is no longer suspect.
+    /// Remove the file that marks a group as suspect, because the group is no longer suspect.
     RemoveMarker(u32),
 }
 
@@ -54,7 +60,8 @@ pub(crate) struct MaintenanceQueue {
     state: Mutex<QueueState>,
     task_ready: Condvar,
     preparing: AtomicBool,
-    /// Set from queueing a `Dropped` record until its segments are removed.
+    /// Set from the time a `Dropped` record is queued until the segments that it names have been
+    /// removed.
     dropping: AtomicBool,
     /// Set only while the files are being removed.
     unlinking: AtomicBool,
@@ -74,7 +81,7 @@ impl MaintenanceQueue {
         }
     }
 
-    /// Whether files that have left the list of segments may still be on the disk.
+    /// Returns whether files that were taken off the list of segments may still exist on the disk.
     fn is_removing(&self) -> bool {
         self.unlinking.load(Ordering::Acquire)
     }
@@ -143,7 +150,8 @@ fn run_task(shared: &Arc<JournalShared>, task: MaintenanceTask) {
         }
         MaintenanceTask::Relocate(segment) => relocate_entries(shared, segment),
         MaintenanceTask::RemoveMarker(group) => shared.suspects.remove_marker(group),
-        // Copies that are still queued would carry old entries into a segment that is not retired.
+        // Do not retire segments while entries are being copied forward. The copies that are still
+        // queued would carry old entries into a segment that is not retired.
         MaintenanceTask::Retire(_) if maintenance.relocating.load(Ordering::Acquire) => Ok(()),
         MaintenanceTask::Retire(segment) if shared.segments.is_retired(segment) => Ok(()),
         MaintenanceTask::Retire(_) => shared.segments.retire_all(),
@@ -174,7 +182,8 @@ pub(crate) fn schedule_due_tasks(shared: &Arc<JournalShared>, writer: &JournalWr
         let total: u64 = files.by_number.values().map(|segment| segment.capacity).sum();
         (files.by_number.len(), total, files.prepared.is_some())
     };
-    // A small segment that is less than half full is the first segment of an idle node. A full-size
+    // Decide whether to preallocate the next segment. If the active segment is small and less than
+    // half full, it is the first segment of an idle node, so there is no need yet. A full-size
     // segment indicates load, so its successor is preallocated right away.
     let prepare_due = active.capacity > shared.segments.small_segment_bytes()
         || writer.offset > active.capacity / 2;
@@ -185,7 +194,9 @@ pub(crate) fn schedule_due_tasks(shared: &Arc<JournalShared>, writer: &JournalWr
         let live = shared.segments.live();
         (live.oldest().unwrap_or(active.number).min(active.number), live.bytes())
     };
-    // Writing a `Dropped` record also makes an idle writer leave a retired segment.
+    // Write a `Dropped` record if old segments are no longer needed. Also write one if the active
+    // segment is retired: an idle writer moves on to a new segment only when it has something to
+    // write.
     let drop_due = oldest > writer.oldest_segment || shared.segments.is_retired(active.number);
     if drop_due && !shared.maintenance.dropping.swap(true, Ordering::AcqRel) {
         write_drop_record(shared, oldest, DROP_RECORD_COPIES);
@@ -213,7 +224,8 @@ pub(crate) fn retire(shared: &Arc<JournalShared>, segment: u32) -> RetirementSta
     } else {
         return RetirementState::Removed;
     };
-    // An empty operation makes an idle writer check what is due. A refusal means it is closing.
+    // Queue an empty operation, which makes an idle writer check which maintenance tasks are due.
+    // The queue rejects it only if the journal is closing.
     let done: super::CompletionCallback = Box::new(drop);
     let operation = QueuedOperation { group: None, generation: 0, records: 0, done: Some(done) };
     let _ = shared.queue.push(operation, &[]);
@@ -238,11 +250,13 @@ fn write_drop_record(shared: &Arc<JournalShared>, oldest: u32, copies: u32) {
         }
     });
     let operation = QueuedOperation { group: None, generation: 0, records: 0, done: Some(done) };
-    // A refusal means that the journal is closing: the next process will drop them.
+    // The queue rejects this only if the journal is closing. The segments are then dropped after
+    // the next start.
     let _ = shared.queue.push(operation, &[record]);
 }
 
-/// Removes the marker of a cleared group once everything queued so far is durable.
+/// Removes the suspect marker of a group that is no longer suspect, once everything queued so far
+/// is durable.
 pub(crate) fn remove_marker_when_durable(shared: &Arc<JournalShared>, group: u32) {
     let weak = Arc::downgrade(shared);
     let done = Box::new(move |result: Result<(), StoreError>| {
@@ -251,7 +265,8 @@ pub(crate) fn remove_marker_when_durable(shared: &Arc<JournalShared>, group: u32
         }
     });
     let operation = QueuedOperation { group: None, generation: 0, records: 0, done: Some(done) };
-    // A refusal means that the journal is closing: the next process verifies the group again.
+    // The queue rejects this only if the journal is closing. The marker then stays, and the group
+    // is verified again after the next start.
     let _ = shared.queue.push(operation, &[]);
     shared.drive();
 }
@@ -310,8 +325,8 @@ fn relocate_group_entries(
         records: 0,
         done: None,
     };
-    // Still under the group's lock, so that no truncation can happen between the check and the
-    // push.
+    // The group's lock is still held here, so the entries cannot be truncated between being
+    // selected above and being queued.
     let _ = shared.queue.push_entries(operation, &records);
     Ok(())
 }

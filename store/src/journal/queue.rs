@@ -14,12 +14,12 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Appends block above this. Reaching it means that the disk has stalled, because the higher layers
-/// limit their proposals to far less.
+/// An append blocks while more than this many bytes are queued. The higher layers limit their
+/// proposals to far less, so reaching this limit means that the disk has stalled.
 pub(crate) const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Buffers kept for reuse: one is being written while the other fills.
 const SPARE_BUFFERS: usize = 2;
-/// A larger buffer is freed instead of reused.
+/// A buffer that is larger than this is freed instead of reused.
 const SPARE_BUFFER_BYTES_MAX: usize = 8 << 20;
 
 /// An encoded record whose checksum does not yet cover its offset.

@@ -1,10 +1,12 @@
 //! Journal recovery: reads the segments back after a clean shutdown or a crash.
 //!
-//! Invariant: every recovered byte has been verified. Only the last batch may be damaged, and it is
-//! truncated. Unless it is provably incomplete it may have been acknowledged, so all groups become
-//! suspect (see `suspects`). With any other damage, opening fails and names the file and offset.
-//! Recovered data is synced again before it is used: it may have been read from the page cache
-//! without ever having reached the disk.
+//! Invariant: every recovered byte has been verified. Only the last batch may be damaged, and in
+//! that case it is truncated. Unless that batch is provably incomplete, it may have been
+//! acknowledged, so all groups become suspect (see `suspects`). With any other damage, opening
+//! fails and names the file and offset.
+//!
+//! Recovered data is synced again before it is used, because it may have been read from the page
+//! cache without ever having reached the disk.
 
 use super::JournalConfig;
 use super::format::{
@@ -24,8 +26,9 @@ use crate::error::StoreError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of empty segments after the active one. The writer may create one on demand, and
-/// before it has sealed the old segment, the maintenance thread may preallocate another.
+/// Maximum number of empty segments after the active one. There can be two: the writer creates one
+/// on demand, and the maintenance thread preallocates another before the writer has sealed the old
+/// segment.
 const EMPTY_SEGMENTS_AHEAD_MAX: u32 = 2;
 
 /// The state from which a recovered journal continues.
@@ -70,7 +73,8 @@ pub(crate) fn recover(
     reader.verify_complete(writer.oldest_segment)?;
     report_cut(&reader, &writer, &suspects)?;
     resync_tail(&*disk, config, &reader, &writer)?;
-    // The writer continues in the very next segment, so any later one would be skipped.
+    // Keep at most one segment after the active one. The writer continues in the very next segment,
+    // so any later one would be skipped.
     for number in files.by_number.split_off(&(writer.active.number + 2)).into_keys() {
         let name = segment_name(number);
         disk.remove(&name).map_err(|error| StoreError::io_during("remove", &name, &error))?;
@@ -85,9 +89,11 @@ pub(crate) fn recover(
     Ok(RecoveredJournal { segments, writer, suspects, groups: reader.groups })
 }
 
-/// Logs that the last batch is cut and, if it may have been acknowledged, marks all groups as
-/// suspect: a damaged record does not reliably identify its group. Must precede [`resync_tail`],
-/// which erases the evidence.
+/// Logs that the last batch is being truncated. If the batch may have been acknowledged, also marks
+/// all groups as suspect.
+///
+/// All groups are marked because a damaged record does not reliably identify its group. This must
+/// run before [`resync_tail`], which erases the damaged batch.
 fn report_cut(
     reader: &RecoveryReader,
     writer: &JournalWriter,
@@ -205,7 +211,8 @@ fn open_segment(
         return Err(StoreError::corrupt(&name, 0, detail));
     }
     if capacity < header.initial_len {
-        // This cannot be a torn write: a segment has its full length before any batch is written.
+        // The file is shorter than when it was created. A torn write cannot explain that, because a
+        // segment has its full length before any batch is written to it.
         let detail =
             format!("the file is truncated; it was created with {} bytes", header.initial_len);
         return Err(StoreError::corrupt(&name, capacity, detail));
@@ -213,7 +220,7 @@ fn open_segment(
     Ok((Segment { number, file, salt: header.salt(), capacity }, header))
 }
 
-/// Removes spares left from a different `segment_bytes` setting.
+/// Removes spare segment files whose size comes from a different `segment_bytes` setting.
 fn remove_wrong_size_spares(
     disk: &dyn Disk,
     config: &JournalConfig,
@@ -232,8 +239,10 @@ fn remove_wrong_size_spares(
     Ok(())
 }
 
-/// Returns the consecutively numbered segments that end with the newest. Segments before a gap were
-/// either being removed, or a segment in between was lost; the `Dropped` records tell which.
+/// Returns the run of consecutively numbered segments that ends with the newest one.
+///
+/// A gap in the numbers means either that the segments before the gap were being removed, or that a
+/// segment was lost. The `Dropped` records show which of the two happened.
 fn newest_contiguous_segments(files: &SegmentFiles) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
     for segment in files.by_number.values().rev() {
@@ -291,8 +300,8 @@ impl RecoveryReader {
             read_segment_bytes(segment, &mut bytes)?;
             let mut scan = SegmentScanner::new(&bytes, segment.salt, self.last_batch);
             if !sealed {
-                // The previous segment is not sealed, so this one should only be preallocated. A
-                // batch in it proves that earlier batches were lost.
+                // The previous segment is not sealed, so this segment should be preallocated and
+                // still empty. If it contains a batch, the previous segment must have lost batches.
                 if let Some(found) = scan.find_later_batch(SEGMENT_HEADER_BYTES) {
                     let (previous, end) =
                         write_position.as_ref().expect("an unsealed segment was read");
@@ -467,9 +476,9 @@ fn read_segment_bytes(segment: &Segment, bytes: &mut Vec<u8>) -> Result<(), Stor
 
 /// Makes the recovered state durable.
 ///
-/// The last valid batch may have been read from pages that a failed fsync marked clean, so it is
-/// rewritten before the fsync. Whatever follows it is zeroed, so that it cannot later be mistaken
-/// for a batch or for corruption.
+/// The last valid batch may exist only in the page cache: a failed fsync marks pages as clean
+/// without writing them. So that batch is written again before the fsync. Whatever follows it is
+/// zeroed, so that those bytes cannot later be mistaken for a batch or for corruption.
 fn resync_tail(
     disk: &dyn Disk,
     config: &JournalConfig,

@@ -1,8 +1,9 @@
 //! Rebuilds one group's in-memory index by replaying its records during recovery.
 //!
-//! A checkpoint may count entries whose records were removed with older segments. Those entries
-//! either reappear as copies or are purged by a later record. Nothing is allocated for them until
-//! then, so an entry count read from disk never determines the size of an allocation.
+//! A checkpoint record may say that the log has entries whose own records were removed together
+//! with older segments. Each such entry either reappears as a copy or is purged by a later record.
+//! No memory is allocated for it until then, so an entry count read from disk never determines the
+//! size of an allocation.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,12 +21,13 @@ pub(crate) struct RecoveredGroup {
     pub(crate) slots: VecDeque<IndexSlot>,
     /// Log index of the first element of `slots`.
     slots_start: u64,
-    /// Older entries that were found only as copies.
+    /// Older entries whose original records are gone, and which were found only as `Moved` copies.
     copies: BTreeMap<u64, IndexSlot>,
 }
 
 impl RecoveredGroup {
-    /// Starts from a checkpoint, none of whose entries have been read.
+    /// Creates the state from a checkpoint record. No records have been read yet for the entries
+    /// that the checkpoint covers.
     pub(super) fn from_checkpoint(metadata: GroupMetadata) -> Self {
         Self { metadata, ..Self::default() }
     }

@@ -16,8 +16,8 @@ const SECTOR_BYTES: usize = 512;
 pub(crate) struct BadTail {
     /// Bytes from the end of the last valid batch to the end of the last non-zero sector.
     pub(crate) bytes: usize,
-    /// A sector of the batch was never written, so it was never synced or acknowledged. Otherwise
-    /// it may be an acknowledged batch that was damaged later.
+    /// Whether a sector of the batch was never written, which proves that the batch was never
+    /// synced or acknowledged. If false, it may be an acknowledged batch that was damaged later.
     pub(crate) is_incomplete: bool,
 }
 
@@ -53,7 +53,8 @@ pub(crate) struct SegmentScanner<'a> {
 }
 
 impl<'a> SegmentScanner<'a> {
-    /// `last_batch` is the number and chain value of the preceding batch, if known.
+    /// Creates a scanner. `last_batch` is the number and chain value of the preceding batch, if
+    /// known.
     pub(crate) fn new(segment: &'a [u8], salt: Salt, last_batch: Option<(u64, u32)>) -> Self {
         Self { segment, salt, offset: SEGMENT_HEADER_BYTES, last_batch }
     }
@@ -122,8 +123,10 @@ impl<'a> SegmentScanner<'a> {
         (is_misdirected || !is_zero(rest)).then_some(BadTail { bytes: rest.len(), is_incomplete })
     }
 
-    /// Whether the batch that belongs at the current offset was written to an unused part of the
-    /// segment instead. The bytes at its offset are then still zero, although its sync succeeded.
+    /// Detects a misdirected write: returns whether the batch that belongs at the current offset
+    /// landed in an unused part of the segment instead.
+    ///
+    /// The bytes at the batch's proper offset are then still zero, although its sync succeeded.
     fn has_misdirected_batch(&self, end: usize) -> bool {
         let unused = (0..SEGMENT_HEADER_BYTES).chain(self.offset + BATCH_ALIGN..end);
         let mut candidates = unused.step_by(BATCH_ALIGN).filter_map(|at| self.segment.get(at..));
@@ -131,11 +134,12 @@ impl<'a> SegmentScanner<'a> {
             .any(|bytes| BatchHeader::decode_for_offset(bytes, self.salt, self.offset).is_some())
     }
 
-    /// Whether the batch at the current offset has a sector that still holds the zeros with which
-    /// the segment was filled.
+    /// Returns whether the batch at the current offset has a sector that still holds the zeros with
+    /// which the segment was filled.
     ///
-    /// No complete batch has such a sector: it begins with a magic number, encrypted payloads look
-    /// random, and the zero fields and padding at its end are shorter than a record header.
+    /// A complete batch never has an all-zero sector. The batch begins with a magic number,
+    /// encrypted payloads look random, and the zero fields and padding at its end are shorter than
+    /// a record header.
     fn has_unwritten_sector(&self) -> bool {
         let second_sector = (self.offset + 1).next_multiple_of(SECTOR_BYTES);
         if self.segment.get(self.offset..second_sector).is_some_and(is_zero) {
@@ -143,7 +147,8 @@ impl<'a> SegmentScanner<'a> {
         }
         let end = match BatchHeader::decode(self.segment, self.salt, self.offset) {
             Some((header, _)) => self.offset + header.bytes as usize,
-            // The length is unknown, so only a sector that the header extends into can be checked.
+            // The batch header is invalid, so the batch's length is unknown. Only a sector that the
+            // header itself extends into is certain to belong to the batch, so check only that one.
             None if self.offset + BATCH_HEADER_BYTES > second_sector => {
                 second_sector + SECTOR_BYTES
             }

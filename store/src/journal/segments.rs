@@ -23,13 +23,16 @@ const SPARES_MAX: usize = 2;
 /// Zeros are written and synced in chunks of this size, so that the writer's fsyncs do not queue
 /// behind a large flush.
 const FILL_CHUNK_BYTES: u64 = 1 << 20;
-/// Size of each write of zeros. Linux sizes the page cache's folios by the write that creates them,
-/// and ext4 visits every block of a folio for each later write and fsync, however small.
+/// Size of each write of zeros.
+///
+/// It is small because Linux sizes a page cache folio by the write that creates it, and ext4 then
+/// visits every block of the folio for each later write and fsync, however small that write is.
 const FILL_WRITE_BYTES: usize = 64 << 10;
-/// After each chunk, background preallocation pauses for this multiple of the time the chunk took.
+/// After writing each chunk of zeros, background preallocation pauses for this multiple of the time
+/// that the chunk took.
 const FILL_PAUSE_FACTOR: u32 = 3;
-/// Caps that pause: even on a slow disk, the next segment must be ready before the active one is
-/// full.
+/// The maximum pause between two chunks of zeros. Even on a slow disk, the next segment must be
+/// ready before the active one is full.
 const FILL_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// A zero-filled file that has no header or segment number yet. The writer and the maintenance
@@ -108,7 +111,8 @@ impl LiveRecords {
         self.bytes += u64::from(location.bytes);
     }
 
-    /// Does nothing if the location is not known yet.
+    /// Stops counting the record at `location` as live. Does nothing if the location is not known
+    /// yet.
     pub(crate) fn remove(&mut self, location: RecordLocation) {
         if !location.is_known() {
             return;
@@ -156,7 +160,8 @@ pub(crate) struct SegmentSet {
     naming: Mutex<()>,
     /// The newest segment known to be corrupt, or 0.
     damaged: AtomicU32,
-    /// Segments up to this one take no more writes and are deleted instead of recycled; 0: none.
+    /// Segments up to and including this number take no more writes, and are deleted instead of
+    /// recycled. 0 if no segment is retired.
     retired: AtomicU32,
 }
 
@@ -304,8 +309,8 @@ impl SegmentSet {
         let io_error = |error| StoreError::io_during("create", name, &error);
         let file = self.disk.create(name).map_err(io_error)?;
         if let Err(error) = self.zero_fill(&*file, 0, capacity, pause_factor) {
-            // Do not let a partial file keep the disk full. The original error is the one to
-            // report.
+            // Remove the partial file, so that it does not keep the disk full. Ignore a failure to
+            // remove it, because the original error is the one to report.
             let _ = self.disk.remove(name);
             return Err(error);
         }
@@ -388,7 +393,8 @@ impl SegmentSet {
         for (number, segment) in obsolete {
             let name = segment_name(number);
             let io_error = |error| StoreError::io_during("remove", &name, &error);
-            // A reader that still holds the file must not see it change.
+            // Recycle the file only if no reader still has it open, because a reader must not see
+            // it change.
             let has_no_reader = Arc::strong_count(&segment.file) == 1;
             let reusable = has_no_reader && !self.is_retired(number);
             if number == self.damaged.load(Ordering::Acquire) {

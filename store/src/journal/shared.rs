@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Maximum batch size, so that the first of many queued calls does not wait for the data of all.
+/// Maximum batch size. If many calls are queued, the limit lets the first one complete without
+/// waiting until the data of all of them is written.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Space reserved for votes, truncations and purges on a full disk; enough for thousands of them.
 const RESERVE_BYTES: u64 = 256 << 10;
@@ -156,8 +157,9 @@ impl JournalShared {
         }))
     }
 
-    /// Makes progress after work was queued: runs it on an inline disk, or calls the work hook on a
-    /// stepped one. Threads wake by themselves.
+    /// Makes sure that newly queued work gets done. On an inline disk, this runs the work. On a
+    /// stepped disk, it calls the work hook. With threads it does nothing, because they wake by
+    /// themselves.
     pub(crate) fn drive(self: &Arc<Self>) {
         match self.execution_mode {
             ExecutionMode::Threads => {}

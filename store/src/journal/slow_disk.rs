@@ -1,27 +1,30 @@
-//! Slow disk detection from the latency of recent journal batches.
+//! Detects a slow disk from the latency of recent journal batches.
 //!
-//! A disk is slow if the median of the recent batches exceeds 100 ms, or if a batch is stuck. It
-//! recovers only after 30 s of low latency, and each relapse doubles that period, so that decisions
-//! based on it do not flap. Times come from the disk's clock; a disk without one is never slow. The
-//! caller decides how to react.
+//! A disk is slow if the median latency of the recent batches exceeds 100 ms, or if a batch is
+//! stuck. It counts as healthy again only after 30 s of low latency. That period doubles each time
+//! the disk becomes slow again soon afterwards (a *relapse*), so that decisions based on the disk's
+//! status do not flap.
+//!
+//! Times come from the disk's clock; a disk without a clock is never slow. The caller decides how
+//! to react.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// A median latency above this is slow. It is ten times that of a spinning disk, and the threshold
-/// of the `SynodDiskSlow` alert.
+/// A disk is slow if its median latency is above this. The value is ten times the latency of a
+/// spinning disk, and is also the threshold of the `SynodDiskSlow` alert.
 const SLOW_LATENCY: Duration = Duration::from_millis(100);
 /// A slow disk starts to recover only when the median latency is at most this.
 const HEALTHY_LATENCY: Duration = Duration::from_millis(50);
 /// Number of latency samples kept. At 100 ms per batch, a slow disk is detected in about a second.
 const SAMPLES_MAX: usize = 16;
-/// Older samples are ignored.
+/// Latency samples that are older than this are ignored.
 const SAMPLE_WINDOW: Duration = Duration::from_secs(10);
 /// With fewer samples in the window, the disk's status does not change.
 const SAMPLES_MIN: usize = 5;
-/// A batch is stuck after this many consecutive checks find it unfinished. Counting checks instead
-/// of time keeps a paused process from blaming its disk.
+/// A batch is stuck after this many consecutive checks find it unfinished. Checks are counted
+/// instead of elapsed time, so that a pause of the whole process is not mistaken for a slow disk.
 const STUCK_CHECKS: u32 = 10;
 /// The disk is stalled after this many consecutive checks find writes waiting and none finished.
 const STALLED_CHECKS: u32 = 30;
@@ -47,12 +50,14 @@ pub(crate) struct DiskHealth {
 struct DetectorState {
     /// End time and latency of the most recent writes.
     samples: VecDeque<(Duration, Duration)>,
-    /// Start times of unfinished writes, by number: a batch and possibly a probe.
+    /// The start time of each unfinished write, by the write's number. At most a batch and a probe
+    /// are in flight.
     in_flight: BTreeMap<u64, Duration>,
     writes_started: u64,
     /// The oldest unfinished write, and how many consecutive checks have seen it.
     stuck_checks: (u64, u32),
-    /// How many consecutive checks have found writes waiting since one last finished.
+    /// How many consecutive checks have found writes waiting, counted since the last write
+    /// finished.
     stalled_checks: u32,
     slow: bool,
     /// While the disk is slow: since when its latency has been low.

@@ -1,9 +1,9 @@
-//! Groups whose log may lack acknowledged records, because recovery cut a batch that may have been
-//! synced (`docs/decisions/0046-damaged-last-batch.md`).
+//! Tracks the *suspect* groups, whose log may lack acknowledged records because recovery truncated
+//! a batch that may have been synced (`docs/decisions/0046-damaged-last-batch.md`).
 //!
 //! Each suspect group has an empty marker file next to the segments. A marker has no content that
-//! could be damaged. It is durable before the cut batch is overwritten and stays until the caller
-//! clears it, so a restart does not end the suspicion.
+//! could be damaged. It is made durable before the truncated batch is overwritten, and stays until
+//! the caller clears it, so a group remains suspect across restarts.
 
 use crate::disk::Disk;
 use crate::error::StoreError;
@@ -51,13 +51,13 @@ impl SuspectGroups {
         self.groups.lock().iter().copied().collect()
     }
 
-    /// Clears a group for this process and returns whether it was suspect. Its marker stays until
-    /// [`SuspectGroups::remove_marker`].
+    /// Stops treating a group as suspect in this process, and returns whether it was suspect. Its
+    /// marker file stays until [`SuspectGroups::remove_marker`].
     pub(crate) fn clear(&self, group: u32) -> bool {
         self.groups.lock().remove(&group)
     }
 
-    /// Removes the marker of a cleared group, durably.
+    /// Durably removes the marker file of a group that is no longer suspect.
     pub(crate) fn remove_marker(&self, group: u32) -> Result<(), StoreError> {
         let name = marker_name(group);
         let io_error = |error| StoreError::io_during("remove", &name, &error);

@@ -28,7 +28,8 @@ pub(crate) struct JournalWriter {
     pub(crate) active: Segment,
     pub(crate) offset: u64,
     pub(crate) next_batch_number: u64,
-    /// Chain value of the last batch.
+    /// The header checksum of the last batch. The next batch's header stores it, which chains the
+    /// batches together.
     pub(crate) chain: u32,
     /// The next batch is the first of its segment, so it must start with a checkpoint.
     pub(crate) needs_checkpoint: bool,
@@ -179,7 +180,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Encodes records that restate everything in older segments except the entries.
+    /// Encodes the checkpoint that starts a segment: records that repeat all the state in older
+    /// segments, except for the log entries.
     fn encode_checkpoint(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut put = |header: RecordHeader, payload: Vec<u8>| {
@@ -210,7 +212,8 @@ pub(crate) fn process_batch(
     let result = match shared.fatal.first() {
         Some(first) => Err(first.to_poisoned()),
         None => writer.write_batch(shared, &mut batch).map_err(|error| match error {
-            // Even the reserve is used up, so a full disk is fatal here.
+            // If the writer itself runs out of space, even the space reserved for votes,
+            // truncations and purges is used up. So a full disk is fatal here.
             StoreError::Full { .. } => error.to_poisoned(),
             error => error,
         }),

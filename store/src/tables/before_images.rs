@@ -1,13 +1,13 @@
 //! Snapshot views built from before-images, for an engine that has no snapshots. Before a writer
 //! changes a row, it saves the old value for every open view that has not read the row yet.
 //!
-//! Copying the range under the write lock instead would block all writers for as long as it takes
-//! to read a shard, and would hold the shard in memory. Here, opening a view is free, a write pays
-//! one read per changed row that a view has yet to reach, and a view holds only the rows changed
-//! ahead of it.
+//! The alternative is to copy the whole range under the write lock. That would block all writers
+//! for as long as it takes to read a shard, and would hold the shard in memory. With before-images,
+//! opening a view is free. A write costs one extra read for each changed row that a view has yet to
+//! reach, and a view keeps only those rows in memory.
 //!
-//! The engine must make writers exclusive, with each other and with view reads, and call
-//! [`OpenViews::save_before_images`] before each write.
+//! The engine must not let a writer run concurrently with another writer or with a view's reads. It
+//! must call [`OpenViews::save_before_images`] before each write.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,18 +1,19 @@
 //! A write buffer in front of a table engine, which coalesces updates to frequently changed rows.
 //!
-//! A busy conversation rewrites its head, its sender state and the applied index with every
-//! entry, and the engine would write and compact each version. Here a batch is visible
-//! immediately but stays in memory, where a later value replaces an earlier one. The buffer is
-//! drained into the engine as a single atomic batch, so a crash still leaves a prefix of the
-//! batches and [`Tables::flush`] keeps its guarantee. Unflushed batches lost in a crash are
-//! replayed from the Raft log.
+//! A busy conversation rewrites its head, its sender state and the applied index with every entry,
+//! and the engine would write and compact each version. Here a batch is visible immediately but
+//! stays in memory, where a later value replaces an earlier one. The buffer is drained into the
+//! engine as a single atomic batch, so a crash still leaves a prefix of the batches and
+//! [`Tables::flush`] keeps its guarantee. Unflushed batches lost in a crash are replayed from the
+//! Raft log.
 //!
 //! A background thread drains the buffer and flushes the engine, so writers block only if it falls
-//! behind. A checkpoint *seals* the rows so far: they reach the engine as a batch of their own, so
-//! that it passes through exactly that state.
+//! behind. A checkpoint *seals* the rows buffered so far. They reach the engine as a batch of their
+//! own, so that the engine passes through exactly the state of the checkpoint.
 //!
-//! The engine [takes its time](super::pacer) to write a batch. Only this buffer knows when somebody waits for
-//! that, or soon will, so it is the one to hurry the engine.
+//! The engine [paces its writes](super::pacer), so writing a batch takes a while. Only this buffer
+//! knows when a caller is waiting for that write, or soon will be. It is therefore the buffer that
+//! tells the engine to write at full speed.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -39,11 +40,14 @@ use crate::stats::{DRAIN_SECONDS, FLUSH_SECONDS, timed};
 const ARENA_BLOCK_BYTES: usize = 64 << 10;
 /// Memory cost of a buffered row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 96;
-/// Attempts at a scan without blocking writers. Conflicts are rare: even a busy node drains about
+/// How many times a scan is tried without blocking writers.
+///
+/// An attempt fails only if a drain starts during it. That is rare: even a busy node drains about
 /// once per second, and a scan takes a millisecond unless the disk is slow.
 const OPTIMISTIC_SCANS_MAX: usize = 3;
 
-/// A scan that passes this many buffered deletes has them drained, because only the engine can skip them.
+/// A scan that passes this many buffered deletes triggers a drain, because only the engine can skip
+/// deleted rows without visiting them.
 const SCANNED_DELETES_MAX: usize = 512;
 
 /// Changes copied out of the buffer for a scan. `None` is a delete.
@@ -51,9 +55,11 @@ type ChangeMap = BTreeMap<Bytes, Option<Bytes>>;
 /// Buffered changes. `None` is a delete.
 type BufferLayer = BTreeMap<PrefixedKey, Option<Bytes>>;
 
-/// A key with its first 32 bytes cached inline as two integers. An insert compares about twenty
-/// keys, and the integers usually decide without a pointer dereference. Sixteen bytes would
-/// distinguish conversations, but not the rows of one conversation.
+/// A key whose first 32 bytes are also stored inline, as two integers.
+///
+/// An insert compares about twenty keys, and the integers usually decide a comparison without
+/// following the pointer to the key. A prefix of 16 bytes would tell conversations apart, but not
+/// the rows of one conversation.
 #[derive(PartialEq, Eq)]
 struct PrefixedKey {
     prefix: (u128, u128),
@@ -102,7 +108,8 @@ impl Borrow<[u8]> for PrefixedKey {
 /// The engine `T` with a write buffer in front of it.
 pub(super) struct BufferedTables<T: Tables> {
     shared: Arc<BufferShared<T>>,
-    /// `None` on a simulated disk, where callers do the work of this thread.
+    /// The thread that drains the buffer. `None` on a simulated disk, where callers drain it
+    /// themselves.
     drainer: Option<JoinHandle<()>>,
     erased_bytes: AtomicU64,
     has_checkpoints: bool,
@@ -127,11 +134,12 @@ struct BufferShared<T> {
 struct WriteBuffer {
     active: BufferLayer,
     arena: Arena,
-    /// The memory of the rows that no drain has taken yet.
+    /// The memory used by the rows that no drain has taken yet, in bytes.
     bytes: usize,
     /// Rows on their way to the engine, oldest first. They stay here until they are visible there.
     sealed: VecDeque<SealedLayer>,
-    /// Set for the rest of a drain if `active` is already half full again.
+    /// Suspends the engine's pacing for the rest of a drain. It is set if `active` is already half
+    /// full again while the drain is still running.
     hurry: Option<Hurry>,
     /// Number of drains started.
     drain_count: u64,
@@ -141,7 +149,7 @@ struct WriteBuffer {
 
 struct SealedLayer {
     rows: Arc<BufferLayer>,
-    /// The checkpoint to take right after these rows.
+    /// A checkpoint that must be taken right after these rows have been written to the engine.
     request: Option<CheckpointRequest>,
 }
 
@@ -173,7 +181,8 @@ impl Arena {
 #[derive(Default)]
 struct DrainSignal {
     drain: bool,
-    /// Drain even a buffer that is not full; see [`SCANNED_DELETES_MAX`].
+    /// Whether to drain the buffer even if it is not full, because scans pass too many buffered
+    /// deletes; see [`SCANNED_DELETES_MAX`].
     is_for_scans: bool,
     stop: bool,
 }
@@ -198,7 +207,8 @@ impl<T: Tables> BufferedTables<T> {
         Ok(tables)
     }
 
-    /// Like [`Self::new`], but the write that fills the buffer, and each checkpoint, drains it.
+    /// Like [`Self::new`], but without a thread. The buffer is drained by the write that fills it,
+    /// and by each checkpoint.
     pub(super) fn without_thread(inner: T, drain_bytes: usize) -> Self {
         let has_checkpoints = inner.checkpoint(&[]).is_some();
         let shared = Arc::new(BufferShared {
@@ -213,13 +223,14 @@ impl<T: Tables> BufferedTables<T> {
         Self { shared, drainer: None, erased_bytes, has_checkpoints, pacer: Pacer::default() }
     }
 
-    /// Shares the engine's pacer, so that this buffer can suspend its rests.
+    /// Shares the engine's pacer, so that this buffer can make the engine write without pausing.
     pub(super) fn with_pacer(mut self, pacer: Pacer) -> Self {
         self.pacer = pacer;
         self
     }
 
-    /// Has the thread drain the buffer, or does its work if there is none.
+    /// Tells the background thread to drain the buffer. If there is no such thread, drains it on
+    /// the calling thread.
     fn start_drain(&self) {
         if self.drainer.is_some() {
             self.shared.request_drain();
@@ -255,7 +266,8 @@ impl<T: Tables> BufferShared<T> {
             signal.drain = false;
             let is_for_scans = std::mem::take(&mut signal.is_for_scans);
             drop(signal);
-            // Writers may have signalled just before the previous drain emptied the buffer.
+            // Check that there is still something to do. The signal may have been sent just before
+            // the previous drain emptied the buffer.
             let buffer = self.buffer.read();
             if buffer.bytes < self.drain_bytes
                 && !is_for_scans
@@ -296,12 +308,13 @@ impl<T: Tables> BufferShared<T> {
         };
         for rows in layers {
             self.write_layer(&rows).inspect_err(|error| self.buffer.write().poison(error))?;
-            // `rows` outlives this lock, so readers do not wait while they are freed.
+            // Remove the layer from the buffer. `rows` still refers to it, so its memory is freed
+            // only after this lock is released, and readers do not have to wait for that.
             let request = self.buffer.write().sealed.pop_front().and_then(|layer| layer.request);
             if let Some(CheckpointRequest { ranges, reply, .. }) = request
                 && let Some(pending) = self.inner.checkpoint(&ranges)
             {
-                // The caller may have lost interest.
+                // The caller may have stopped waiting.
                 let _ = reply.send(pending.wait()?);
             }
         }
@@ -401,8 +414,8 @@ impl WriteBuffer {
         for change in batch.into_changes() {
             let value_bytes = change.value.as_ref().map_or(0, Bytes::len);
             let key_bytes = change.key.len();
-            // Overwritten rows still count: the limit bounds work as well as memory, and they
-            // remain in the arena.
+            // Count the bytes even if the change overwrites a buffered row. The old value remains
+            // in the arena, and the size limit is meant to bound work as well as memory.
             self.bytes += key_bytes + value_bytes;
             let key = PrefixedKey::new(self.arena.copy(&change.key));
             let value = change.value.map(|value| self.arena.copy(&value));
@@ -412,16 +425,18 @@ impl WriteBuffer {
         }
     }
 
-    /// Returns the newest buffered change of each key in `range`, as far as they can affect the first
-    /// `rows_max` rows in `direction`. The bytes are copied, so that a caller that keeps a row does
-    /// not pin its arena block.
+    /// Returns the newest buffered change of each key in `range`, limited to the changes that can
+    /// affect the first `rows_max` rows in `direction`.
+    ///
+    /// The bytes are copied, so that a caller that keeps a row does not pin its arena block.
     fn changes_in(&self, range: &KeyRange, direction: Direction, rows_max: usize) -> ChangeMap {
         let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
         let mut changes = ChangeMap::new();
         let mut deletes = 0;
         for layer in self.layers() {
             let mut part = layer.range::<[u8], _>(bounds);
-            // Each delete in the newer layer can hide one row of the older.
+            // Each delete in a newer layer can hide one row of this layer, so take that many more
+            // rows.
             let mut rows_left = rows_max.saturating_add(deletes);
             while rows_left > 0
                 && let Some((prefixed, value)) = match direction {
@@ -473,7 +488,8 @@ impl RowView for BufferedView {
 impl<T: Tables> Tables for BufferedTables<T> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if let Some(buffered) = self.shared.buffer.read().get(key) {
-            // Copy, as in `WriteBuffer::changes_in`.
+            // Return a copy, so that a caller who keeps the value does not keep its whole arena
+            // block allocated (as in `WriteBuffer::changes_in`).
             return Ok(buffered.as_deref().map(Bytes::copy_from_slice));
         }
         self.shared.inner.get(key)
@@ -488,9 +504,10 @@ impl<T: Tables> Tables for BufferedTables<T> {
         if range.is_empty() || rows_max == 0 {
             return Ok(Vec::new());
         }
-        // Scan without holding the lock, so that a reader waiting for the disk or a busy core does
-        // not delay writers. Rows that reach the engine meanwhile are already in `changes`, unless
-        // a new drain started. That could expose part of a batch, so retry.
+        // Scan without holding the lock, so that a reader that waits for the disk or for a busy
+        // core does not delay writers. Rows that reach the engine during the scan are already in
+        // `changes`, unless a new drain has started since. In that case the result could show only
+        // part of a batch, so retry.
         for _ in 0..OPTIMISTIC_SCANS_MAX {
             let buffer = self.shared.buffer.read();
             let changes = buffer.changes_in(&range, direction, rows_max);
@@ -511,7 +528,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
         if range.is_empty() {
             return Ok(None);
         }
-        // The buffer first, because a row leaves it only after it has reached the engine.
+        // Check the buffer before the engine. A row leaves the buffer only after it has reached the
+        // engine, so this order cannot miss it.
         let buffered = self.shared.buffer.read().first_key_in(&range);
         let stored = self.shared.inner.first_occupied(range)?;
         Ok(buffered.into_iter().chain(stored).min())
@@ -551,7 +569,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
         if range.is_empty() {
             return self.shared.inner.view(range);
         }
-        // The lock keeps a new drain from starting. Rows of a running one are in `changes`.
+        // Holding the lock keeps a new drain from starting. The rows of a drain that is already
+        // running are included in `changes`.
         let buffer = self.shared.buffer.read();
         let changes = buffer.changes_in(&range, Direction::Ascending, usize::MAX);
         let engine = self.shared.inner.view(range)?;
@@ -576,7 +595,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
     }
 
     fn would_block(&self) -> bool {
-        // The remaining headroom is larger than one shard's batch.
+        // Writers block at twice `drain_bytes`. Report true a little earlier, with a margin that is
+        // larger than one shard's batch.
         self.shared.buffer.read().bytes >= self.shared.drain_bytes * 3 / 2
     }
 

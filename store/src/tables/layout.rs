@@ -1,4 +1,5 @@
-//! What the default engine must know about rows, which are otherwise opaque bytes.
+//! Lets the caller describe its rows to the default table engine, which otherwise treats them as
+//! opaque bytes.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -16,25 +17,34 @@ pub struct RowLayout {
     /// How many leading bytes identify the key's [`Partition`], 1 to 7. It must be the same for all
     /// keys that start with those bytes.
     pub partition_len: fn(&[u8]) -> usize,
-    /// How many leading bytes the key shares with the rows that are scanned with it, if any. It
-    /// must be the same for all keys that start with those bytes. A scan within such a prefix skips
-    /// the files that lack it.
+    /// The length of a key prefix that this row shares with the rows that are scanned together with
+    /// it, or `None` if it has no such prefix.
+    ///
+    /// A scan within such a prefix skips the files that do not contain the prefix. The result must
+    /// be the same for all keys that start with those bytes.
     pub prefix_len: fn(&[u8]) -> Option<usize>,
     /// How many bytes at the end of the value are likely to be random. They are not compressed.
     pub random_suffix_len: fn(&[u8]) -> usize,
     /// Whether a change removes content that must leave the disk.
     pub erases: fn(&Overwrite<'_>) -> bool,
-    /// Whether the key itself must leave the disk when its row is deleted. A list of changes then
-    /// has all rows that share its partition and its next byte, instead of the deletion.
+    /// Whether the key itself must be erased from the disk when its row is deleted.
+    ///
+    /// A list of changes therefore cannot report the deletion by naming the key. Instead, it lists
+    /// all remaining rows that share the key's partition and the byte after the partition.
     pub is_key_private: fn(&[u8]) -> bool,
-    /// Whether the row belongs to the bulk of the data that rarely changes, such as a message. Other
-    /// rows are kept in files of their own, so that erasing a display name does not rewrite a file
-    /// of messages. The result must never change for a key, and must be the same for all keys with
-    /// one [prefix](Self::prefix_len). It may depend only on the partition and the byte after it.
+    /// Whether this is a *history* row: part of the bulk of the data, which rarely changes, such as
+    /// a message.
+    ///
+    /// History rows and other rows are kept in separate files, so that erasing a display name does
+    /// not rewrite a file of messages.
+    ///
+    /// The result must never change for a key, and must be the same for all keys with one
+    /// [prefix](Self::prefix_len). It may depend only on the partition and the byte after it.
     pub is_history: fn(&[u8]) -> bool,
-    /// Whether the node cannot even start a repair without this row, so that the manifest keeps a
-    /// copy. Such rows must be few and small. The result must be the same for all keys of a
-    /// partition, and for its prefix.
+    /// Whether the row is vital: without it, the node cannot even start a repair. The manifest
+    /// keeps a copy of vital rows, so they must be few and small.
+    ///
+    /// The result must be the same for all keys of a partition, and for the partition's prefix.
     pub is_vital: fn(&[u8]) -> bool,
 }
 
@@ -43,14 +53,15 @@ pub struct RowLayout {
 pub struct Overwrite<'a> {
     /// The row's key.
     pub key: &'a [u8],
-    /// The value so far.
+    /// The value before the change.
     pub old: &'a [u8],
     /// The value from now on, or `None` if the row is deleted.
     pub new: Option<&'a [u8]>,
 }
 
 impl Default for RowLayout {
-    /// Partitions by the first byte, and erases every value that is replaced.
+    /// Returns a layout that partitions by the first byte, and treats every replaced value as
+    /// erased content.
     fn default() -> Self {
         Self {
             partition_len: |_| 1,
@@ -86,19 +97,21 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// Returns the bytes that its keys start with.
+    /// Returns the prefix that all keys of this partition start with.
     pub fn prefix(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len).min(PARTITION_BYTES_MAX)]
     }
 
-    /// Returns its keys.
+    /// Returns the range of this partition's keys.
     pub fn range(&self) -> KeyRange {
         KeyRange::with_prefix(self.prefix())
     }
 }
 
-/// The size and checksum of a set of rows. It does not depend on their order, so it can follow
-/// changes without reading the other rows. It detects accidents, not forgery.
+/// The size and checksum of a set of rows.
+///
+/// It does not depend on the order of the rows, so it can be updated for a change without reading
+/// the other rows. It detects accidental differences, not forgery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowSummary {
     /// The number of rows.

@@ -1,12 +1,11 @@
-//! The default table engine: a log-structured merge tree whose upkeep costs what has changed
-//! (decision 0093).
+//! The default table engine: a log-structured merge tree whose maintenance cost is proportional to
+//! what has changed (decision 0093).
 //!
 //! Each batch becomes a *run*: its rows in key order, in immutable files of compressed and
-//! encrypted blocks. A read asks the runs from the newest to the oldest, and a thread merges runs
-//! of similar size. Messages and other rows have separate runs, up to about ten each. The Raft
-//! log is the only write-ahead log, and the
-//! [write buffer](super::buffered) is the only memtable. A batch costs several fsyncs, so callers
-//! must write few and large ones.
+//! encrypted blocks. A read searches the runs from the newest to the oldest, and a thread merges
+//! runs of similar size. Messages and other rows have separate runs, up to about ten each. The Raft
+//! log is the only write-ahead log, and the [write buffer](super::buffered) is the only memtable. A
+//! batch costs several fsyncs, so callers must write few and large ones.
 //!
 //! Unlike most such trees, this one looks up each row that a batch replaces. It therefore knows:
 //!
@@ -16,10 +15,10 @@
 //! Rows and index entries carry the number of their batch, its *generation*, so a [`Checkpoint`]
 //! finds what has changed without reading the rest.
 //!
-//! A block that cannot be read costs only its keys: see [`damage`].
+//! If a block cannot be read, only the keys in that block are lost: see [`damage`].
 //!
-//! One lock serializes all changes. Each writes new files and then replaces the manifest, so a
-//! crash leaves the old or the new state. Readers never take that lock.
+//! One lock serializes all changes. Each change writes new files and then replaces the manifest, so
+//! a crash leaves the old or the new state. Readers never take that lock.
 //!
 //! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
@@ -67,20 +66,26 @@ use super::{
 use crate::disk::{Disk, DiskSpace, DiskThread, ExecutionMode};
 use crate::{Entropy as _, StoreError, SystemEntropy};
 
-/// With this many runs, merging has fallen behind, and a writer helps before it adds another.
+/// With this many runs, merging has fallen behind. A writer then performs merge steps itself before
+/// it adds another run.
 const RUNS_MAX: usize = 40;
 
-/// With fewer runs than this, merging rests for at least as long as it works: during a step as the [`Pacer`]
-/// says, and after the step if that was not enough. Erasure always rests after each step for as long as the
-/// step took. So neither takes more than half of a core, or of the disk's time, from requests.
+/// With fewer runs than this, merging is throttled: it pauses for at least as long as it works.
+///
+/// A merge pauses during a step as the [`Pacer`] dictates, and again after the step if those pauses
+/// were too short. The rewriting of files with erased content always pauses after each step, for as
+/// long as the step took. So neither kind of work takes more than half of a core, or of the disk's
+/// time, away from requests.
 const RUNS_UNHURRIED_MAX: usize = 28;
-/// The manifest is saved after this many steps of compaction. Until then their inputs stay on disk.
+/// The manifest is saved after this many steps of compaction. The input files of those steps stay
+/// on disk until it is saved.
 const UNSAVED_STEPS_MAX: u32 = 8;
 /// A [`CheckpointId`] stays valid for this many restarts.
 const INCARNATIONS_MAX: usize = 256;
 /// How often an idle engine removes the files that readers have released.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-/// How often, and how many times, a cleaning checks for readers of the old files: about an hour.
+/// How often `Tables::compact` checks whether readers still use the files that it has replaced.
+/// With `READER_CHECKS_MAX` checks, it waits for about an hour at most.
 const READER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const READER_CHECKS_MAX: usize = 36_000;
 
@@ -89,7 +94,7 @@ pub(super) struct LsmTables {
     tree: Arc<Tree>,
     /// `None` on a simulated disk, which has no threads.
     merger: Option<Merger>,
-    /// Without that thread, each write takes up to this many steps of a merge.
+    /// If there is no merger thread, each write performs up to this many merge steps itself.
     pub(super) inline_merge_steps: usize,
 }
 
@@ -103,7 +108,7 @@ struct Tree {
     storage: Arc<Storage>,
     current: RwLock<Arc<Manifest>>,
     gaps: Gaps,
-    /// Fair, so that a batch waits for one step of each kind of compaction at most.
+    /// A fair mutex, so that a batch waits for at most one step of each kind of compaction.
     writer: FairMutex<Writer>,
     /// Held while a lost range is confirmed or repaired. It is taken before `writer`.
     repair_lock: Mutex<()>,
@@ -113,10 +118,11 @@ struct Tree {
 
 struct Writer {
     file_set: FileSet,
-    /// The manifest on disk. Holding it keeps its files.
+    /// The manifest that is on disk. Holding it here keeps its files from being removed.
     saved: Arc<Manifest>,
     unsaved_steps: u32,
-    /// The id of this opening of the tables, until its first batch records it.
+    /// A random id that is chosen each time the tables are opened. It becomes `None` once the first
+    /// batch has recorded it in the manifest.
     incarnation: Option<u64>,
 }
 
@@ -180,14 +186,17 @@ impl Tree {
         }
         let LoadedManifest { mut manifest, has_extension, are_copies_equal } =
             Manifest::load(&storage)?;
-        // The last process may have been killed between renaming this manifest and syncing that.
+        // The previous process may have been killed after it renamed this manifest, but before it
+        // synced the directory.
         storage.sync_dir()?;
         let mut file_set = FileSet::new(&storage, &names, &manifest, options)?;
         if !has_extension {
             manifest.vital_rows = Arc::new(read_vital_rows(&storage, &manifest)?);
         }
         if !are_copies_equal {
-            // A node must be able to start on a full disk. Its next batch writes both copies anyway.
+            // Rewrite the two copies of the manifest so that they are equal again. Skip this if the
+            // disk is full, because a node must be able to start on a full disk. The next batch
+            // writes both copies anyway.
             match manifest.prepare(&storage) {
                 Err(StoreError::Full { .. }) => {}
                 prepared => prepared.and_then(|()| Manifest::install_prepared(&storage))?,
@@ -239,7 +248,8 @@ impl Tree {
         writer.file_set.remove_unused(&self.storage)
     }
 
-    /// Commits `next`, whose generation may be a new one.
+    /// Commits the manifest `next`. If it starts the first new generation since the tables were
+    /// opened, it also records the incarnation id.
     fn commit_generation(&self, writer: &mut Writer, mut next: Manifest) -> Result<(), StoreError> {
         let is_new = next.generation > writer.saved.generation;
         let incarnation = writer.incarnation.filter(|_| is_new);
@@ -255,11 +265,12 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns the manifest that includes `changes`.
+    /// Writes `changes` to new files, and returns the manifest that includes them.
     fn ingest(&self, writer: &mut Writer, changes: &[RowChange]) -> Result<Manifest, StoreError> {
         loop {
             match ingest::ingest(&self.storage, &mut writer.file_set, &self.current(), changes) {
-                // A row that the batch replaces was in a bad block. Each round rewrites such a file.
+                // A row that the batch replaces was in a bad block. Salvage the file and try again.
+                // Each iteration rewrites one such file.
                 Err(error) if error.is_damage() => self.salvage(writer)?,
                 result => return result,
             }
@@ -267,7 +278,8 @@ impl Tree {
     }
 
     fn write(&self, changes: &[RowChange]) -> Result<(), StoreError> {
-        // Bounded, because the oldest runs may take an hour to merge.
+        // If merging has fallen behind, help with one step for each excess run. Do not wait for the
+        // merges to finish, because merging the oldest runs may take an hour.
         for _ in RUNS_MAX..self.current().runs.len() {
             metrics::counter!("synod_tables_stalls_total", "cause" => "merge").increment(1);
             self.merge_if_space_allows()?;
@@ -278,7 +290,8 @@ impl Tree {
         self.commit_generation(&mut writer, next)
     }
 
-    /// Scans up to the first lost range, and fails unless that is far enough.
+    /// Scans `range` up to its first lost range. Fails if the scan would have to continue into the
+    /// lost range.
     fn scan(
         &self,
         mut range: KeyRange,
@@ -316,7 +329,9 @@ impl Tree {
         }
         let runs = runs_to_scan(&self.storage, &manifest.runs, &range)?;
         let mut rows: Vec<Row> = Vec::new();
-        // Since the last row. A skipped gap counts as several, so that neighbouring gaps are joined.
+        // The number of tombstones seen since the last row. If there are many, their range is
+        // recorded as a *gap*, which later scans skip. A known gap that this scan skips counts as
+        // several tombstones, so that neighbouring gaps are joined.
         let mut tombstones = 0;
         let record_gap = |tombstones: usize, from: Option<&Row>, to: Option<&[u8]>| {
             if tombstones >= GAP_TOMBSTONES_MIN {
@@ -358,7 +373,8 @@ impl Tree {
         Ok(rows)
     }
 
-    /// Runs `step`, and returns whether it found work. If not, all earlier steps are durable.
+    /// Runs `step`, and returns whether it found work. If it found none, all earlier steps are
+    /// durable on return.
     fn compaction_step(
         &self,
         step: impl FnOnce(&Storage, &mut FileSet, &Manifest) -> Result<Option<Manifest>, StoreError>,
@@ -366,16 +382,19 @@ impl Tree {
         let mut writer = self.lock_writer()?;
         let next = step(&self.storage, &mut writer.file_set, &self.current());
         if next.as_ref().is_err_and(StoreError::is_damage) {
-            // The next step starts again, from the salvaged file.
+            // The step ran into a damaged file. Salvage that file; the next step then starts over
+            // with the salvaged file.
             return self.salvage(&mut writer).map(|()| true);
         }
         let next = next.inspect_err(|_| {
-            // Returns the space of a partial file. The step's error is the one to report.
+            // Free the disk space of a partially written file. An error here is ignored, because
+            // the step's error is the one to report.
             let _ = writer.file_set.remove_unused(&self.storage);
         })?;
         let has_worked = next.is_some();
         if let Some(next) = next {
-            // The rows are the same, so readers need not wait until this is durable.
+            // Compaction does not change any row, so readers may use the new manifest before it is
+            // durable.
             *self.current.write() = Arc::new(next);
             writer.unsaved_steps += 1;
         }
@@ -392,7 +411,8 @@ impl Tree {
     /// Takes one step of a merge, and returns whether it did.
     fn merge_if_space_allows(&self) -> Result<bool, StoreError> {
         let merged = self.compaction_step(|storage, file_set, current| {
-            // While a long read keeps the inputs, a merge could fill the disk.
+            // A long-running read may still keep the input files of earlier steps on disk. If it
+            // does and space is low, pause, because merging further could fill the disk.
             let keeps_old_files = file_set.ids().len() > current.files().count();
             if keeps_old_files && self.is_space_low() {
                 return Ok(None);
@@ -405,7 +425,9 @@ impl Tree {
     fn merge_until_closed(&self, woken: &Receiver<()>) {
         let mut pause = IDLE_INTERVAL;
         let (disk, pacer) = (&self.storage.disk, &self.storage.pacer);
-        // Kept between the steps: a paced batch would hold the writer's lock, and delay the next step.
+        // While merging is behind, keep the `Hurry` guard, which turns off pacing, between steps
+        // too. Otherwise a batch written between two steps would be paced while it holds the
+        // writer's lock, and would delay the next step.
         let mut hurry;
         while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
             let (started, rested_before) = (disk.now(), pacer.time_rested());
@@ -426,7 +448,8 @@ impl Tree {
                 }
             };
         }
-        // Saves the finished steps, so that their input files are deleted and no start repeats them.
+        // Save the finished steps, so that their input files are deleted and the steps are not
+        // repeated after a restart.
         if let Ok(mut writer) = self.lock_writer()
             && let Err(error) = self.commit(&mut writer, self.current())
         {
@@ -445,7 +468,8 @@ impl Tree {
         }
     }
 
-    /// Waits until the files that are not in the manifest now have left the disk.
+    /// Waits until the files that are no longer in the current manifest have been deleted from the
+    /// disk.
     fn wait_for_old_files(&self) -> Result<(), StoreError> {
         let mut writer = self.lock_writer()?;
         self.commit(&mut writer, self.current())?;
@@ -470,14 +494,16 @@ impl Tree {
     }
 }
 
-/// Reads the vital rows from the files, for a manifest of version 0.2.
+/// Reads the vital rows from the table files. This is needed for a manifest of version 0.2, which
+/// has no copy of them.
 fn read_vital_rows(
     storage: &Storage,
     manifest: &Manifest,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
     let mut rows = BTreeMap::new();
     let is_vital = |partition: &&Partition| (storage.layout.is_vital)(partition.prefix());
-    // There is no copy yet, so damage to these rows is as bad as damage to the manifest.
+    // The manifest has no copy of these rows yet, so damage to them is as bad as damage to the
+    // manifest.
     let unrecoverable = |error| match error {
         StoreError::Damaged { file, detail } => StoreError::corrupt(file, 0, detail),
         error => error,
@@ -502,7 +528,9 @@ fn runs_to_scan<'a>(
     };
     let Some(prefix) = storage.layout.prefix(&range.start).filter(covers_range).map(KeyHash::new)
     else {
-        // The byte after the partition tells whether all keys are history, or none is.
+        // Optimization: if all keys in the range share their partition and the byte after it, then
+        // either all of them are history rows (such as messages) or none is. The two kinds of row
+        // are in separate runs, so the runs of the other kind can be skipped.
         let layout = &storage.layout;
         let kind = range.start.get(..=(layout.partition_len)(&range.start)).filter(covers_range);
         let may_have = |run: &&Run| kind.is_none_or(|key| run.contents.may_include(layout, key));
@@ -517,12 +545,13 @@ fn runs_to_scan<'a>(
     Ok(found)
 }
 
-/// Returns the last change of each key, in key order. The write buffer's batches are like that
-/// already.
+/// Returns the last change of each key, in key order. Batches from the write buffer are already
+/// sorted and free of duplicates.
 fn sorted_changes(batch: Batch) -> Vec<RowChange> {
     let mut changes = batch.into_changes();
     if !changes.is_sorted_by(|one, next| one.key < next.key) {
-        // Reversed, so that the stable sort and the deduplication keep the last change.
+        // Reverse the changes first. The stable sort then puts each key's last change first, which
+        // is the one that deduplication keeps.
         changes.reverse();
         changes.sort_by(|one, other| one.key.cmp(&other.key));
         changes.dedup_by(|earlier, later| earlier.key == later.key);
@@ -547,7 +576,8 @@ impl Tables for LsmTables {
     fn first_occupied(&self, range: KeyRange) -> Result<Option<Bytes>, StoreError> {
         let manifest = self.tree.current();
         if !manifest.lost.is_empty() {
-            // The summary of a partition with lost rows may be wrong.
+            // The summary of a partition with lost rows may be wrong, so find the first row with a
+            // real scan.
             return Ok(self.scan(range, Direction::Ascending, 1)?.pop().map(|(key, _)| key));
         }
         let rest = manifest.skip_empty_partitions(&self.tree.storage.layout, range);
@@ -569,7 +599,7 @@ impl Tables for LsmTables {
         Ok(())
     }
 
-    /// Every write was durable when it returned.
+    /// Has nothing to write, because every write of this engine is already durable when it returns.
     fn flush(&self) -> Result<(), StoreError> {
         self.tree.check_not_failed()
     }
@@ -598,13 +628,14 @@ impl Tables for LsmTables {
         let disk = &self.tree.storage.disk;
         let mut started = disk.now();
         let hurried_step = || {
-            // Erasure has a deadline.
+            // Turn off pacing, because erasure has a deadline.
             let _hurry = self.tree.storage.pacer.hurry();
             self.tree.compaction_step(step)
         };
         while hurried_step()? {
             disk.sleep(disk.now().saturating_sub(started));
-            // While a long read keeps the old files, each step uses up space.
+            // A long-running read may keep the old files on disk. Each step then adds a file
+            // without freeing one, so wait for such readers if the disk is nearly full.
             if disk.space().is_some_and(DiskSpace::is_critically_low) {
                 self.tree.wait_for_old_files()?;
             }

@@ -81,8 +81,10 @@ impl TablesDir {
         let io = |error| StoreError::io(path, error);
         std::fs::create_dir_all(path).map_err(io)?;
         let lock = lock_dir(path)?;
-        // The manifest of the default engine says as much as the marker does: it has another place
-        // in 0.1 and with sled, and only the right key opens it.
+        // A missing or damaged marker can be rewritten if the default engine's manifest exists,
+        // because the manifest gives the same information. Its presence shows the engine and the
+        // format, since version 0.1 and sled have no manifest at that path. It also verifies the
+        // encryption setting, since only the right key can open it.
         let is_replaceable = expected.engine == Engine::Lsm
             && path.join(ROWS_DIR).join(MANIFEST_FILE).exists()
             && !path.join(OLD_ROWS_DIR).exists();
@@ -107,7 +109,8 @@ impl TablesDir {
         Ok(Self { path: path.to_owned(), is_of_0_1, _lock: lock })
     }
 
-    /// Returns whether the directory had the format of Synod 0.1 when it was claimed.
+    /// Returns whether the directory had the format of Synod 0.1 when this process opened and
+    /// locked it.
     pub(super) fn is_of_0_1(&self) -> bool {
         self.is_of_0_1
     }
@@ -157,8 +160,8 @@ fn read_error(file: &Path, error: io::Error) -> StoreError {
     }
 }
 
-/// A directory without a marker must be empty, except for what a crash during the first start
-/// leaves.
+/// Checks that a directory without a marker is empty, apart from the files that a crash during the
+/// first start can leave behind.
 fn reject_unrelated_files(path: &Path) -> Result<(), StoreError> {
     for entry in std::fs::read_dir(path).map_err(|error| StoreError::io(path, error))? {
         let name = entry.map_err(|error| StoreError::io(path, error))?.file_name();

@@ -73,7 +73,8 @@ impl MemoryTables {
         self.shared.state.read().unflushed.len()
     }
 
-    /// The caller holds the state lock, so that no crash can happen after the check.
+    /// Fails if the tables have crashed since this handle was created. The caller must hold the
+    /// state lock, so that no crash can happen after the check.
     fn check_alive(&self) -> Result<(), StoreError> {
         if self.shared.incarnation.load(Ordering::SeqCst) == self.incarnation {
             Ok(())

@@ -13,7 +13,8 @@ use super::{ConvertRows, Engine, MemoryTables, RowLayout, Tables, version_0_1};
 use crate::encryption::{DataCipher, EncryptedTables};
 use crate::{FsDisk, MemoryDisk, StoreError};
 
-/// Sled blocks readers while it applies a batch, so its batches stay small.
+/// The size of the write buffer for sled. It is small because sled blocks readers while it applies
+/// a batch.
 const SLED_WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 /// Node-local settings of the tables. They may differ between nodes.
@@ -32,13 +33,16 @@ pub struct TablesOptions {
     pub layout: RowLayout,
     /// Converts the rows of a directory that Synod 0.1 wrote.
     pub convert_rows: ConvertRows,
-    /// Whether other nodes have the same rows. If so, the rows of a missing file count as
-    /// [lost](Tables::lost_ranges). If not, opening fails, so that the file can still be put back.
+    /// Whether other nodes have the same rows.
+    ///
+    /// If so, the rows of a missing file count as [lost](Tables::lost_ranges). If not, a missing
+    /// file makes opening fail, so that an operator can still put the file back.
     pub has_replicas: bool,
 }
 
 impl Default for TablesOptions {
-    /// The cache keeps an idle node small, and only a busy node fills the write buffer.
+    /// Returns the defaults. An idle node uses little memory with them, because the cache is small
+    /// and only a busy node fills the write buffer.
     fn default() -> Self {
         Self {
             cache_bytes: 16 * 1024 * 1024,
@@ -53,9 +57,10 @@ impl Default for TablesOptions {
 }
 
 impl TablesOptions {
-    /// Returns the defaults with a write buffer of 26 to 38 MiB, depending on the node id. Replicas
-    /// hold the same rows, so with equal sizes they would all flush and compact at once, slowing
-    /// every quorum.
+    /// Returns the defaults with a write buffer of 26 to 38 MiB, depending on the node id.
+    ///
+    /// Replicas hold the same rows. If their buffers had the same size, they would all flush and
+    /// compact at the same time, which would slow down every quorum.
     #[must_use]
     pub fn for_node(node: u64) -> Self {
         // Gives consecutive ids very different sizes.
@@ -97,8 +102,9 @@ pub fn open_simulated_tables(
     Ok(Arc::new(LsmTables::open(Arc::new(disk.clone()), options, None)?))
 }
 
-/// Opens the default engine behind its write buffer on a simulated disk, for whole nodes in virtual
-/// time. There are no threads, so the same calls always write the same files.
+/// Opens the default engine behind its write buffer on a simulated disk, for simulations that run
+/// whole nodes in virtual time. There are no threads, so the same calls always write the same
+/// files.
 ///
 /// The call that fills the buffer drains it, and then takes up to `merge_steps` steps of a merge. A
 /// step writes one file, so a low number leaves merges unfinished. [`Tables::compact`] fails at
@@ -128,7 +134,8 @@ pub(super) fn open_engine(
         let sled = with_encryption(SledTables::open(dir, &data_dir, options)?, options);
         return Ok(Arc::new(BufferedTables::new(sled, SLED_WRITE_BUFFER_BYTES)?));
     }
-    // The journal decides which file systems are good enough.
+    // Accept any file system here. Whether a file system is good enough is checked when the journal
+    // is opened.
     let disk = Arc::new(FsDisk::open_allowing_network_fs(data_dir)?.for_background_writes());
     let pacer = Pacer::enabled();
     let tree = LsmTables::open_paced(disk, options, Some(dir), pacer.clone())?;
@@ -165,7 +172,7 @@ pub fn is_open_elsewhere(path: impl AsRef<Path>) -> Result<bool, StoreError> {
 }
 
 /// Adds the encryption layer, if configured. It goes below the write buffer, so a row that is
-/// overwritten while buffered is encrypted only once.
+/// overwritten several times in the buffer is encrypted only once, when the buffer is drained.
 pub(super) fn with_encryption(tables: impl Tables, options: &TablesOptions) -> Arc<dyn Tables> {
     match &options.cipher {
         Some(cipher) => Arc::new(EncryptedTables::new(tables, Arc::clone(cipher))),

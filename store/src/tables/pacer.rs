@@ -1,12 +1,13 @@
 //! Spreads the writing of table files over time, so that it delays no request for long.
 //!
-//! Draining a full write buffer keeps a core busy for about 200 ms, and so does a step of a merge. On a
-//! node with no core to spare, every send takes twice as long meanwhile, and those are the slowest
-//! hundredth of its sends. But nobody needs the files that soon: the next buffer takes seconds to fill.
+//! Draining a full write buffer keeps a core busy for about 200 ms, and so does a step of a merge.
+//! On a node with no core to spare, every message send takes twice as long during that time, and
+//! those sends are the node's slowest 1 %. But there is no need to write the files that quickly,
+//! because the next buffer takes seconds to fill.
 //!
-//! So the thread that writes a file works for a millisecond, and then rests for four. It does not rest
-//! while anybody holds a [`Hurry`], as a caller does who waits for the result.
-//! `docs/decisions/0107-paced-table-writes.md` has the measurements.
+//! So the thread that writes a file works for a millisecond, and then rests (sleeps) for four. A
+//! caller that waits for the result holds a [`Hurry`] guard, and the thread does not rest while any
+//! such guard exists. `docs/decisions/0107-paced-table-writes.md` has the measurements.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -17,7 +18,8 @@ use parking_lot::Mutex;
 
 /// How long a writer works between two rests.
 const WORK_TIME: Duration = Duration::from_millis(1);
-/// With this, writing takes a fifth of a core. Under full load on two cores, it needs about a tenth.
+/// How long a writer rests. This limits writing to a fifth of a core. Under full load on two cores,
+/// writing needs about a tenth.
 const REST_TIME: Duration = Duration::from_millis(4);
 
 /// Tells the writers of one engine when to rest. Clones share their state.
@@ -26,7 +28,8 @@ pub(super) struct Pacer(Arc<PacerState>);
 
 #[derive(Default)]
 struct PacerState {
-    /// False for an engine whose callers wait for every write, because it has no write buffer.
+    /// Whether writers rest at all. False for an engine without a write buffer, because its callers
+    /// wait for every write.
     is_enabled: bool,
     hurries: AtomicUsize,
     rests: Mutex<Rests>,
@@ -39,7 +42,7 @@ struct Rests {
     total: Duration,
 }
 
-/// While one of these exists, no writer rests.
+/// A guard that suspends pacing. While any such guard exists, no writer rests.
 #[must_use]
 pub(super) struct Hurry(Pacer);
 
@@ -69,7 +72,8 @@ impl Pacer {
             return;
         }
         sleep(REST_TIME);
-        // On a busy node the thread wakes late. It must still get its whole time for work.
+        // Read the clock again instead of assuming when the sleep ended. On a busy node the thread
+        // wakes late, and that delay must not shorten its next period of work.
         let mut rests = self.0.rests.lock();
         rests.last_end = now();
         rests.total = rests.total + rests.last_end.saturating_sub(started);
@@ -93,7 +97,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns how many milliseconds it takes to do 100 ms of work, if each sleep ends `late`.
+    /// Returns how many milliseconds it takes to do 100 ms of work, if each sleep overruns by
+    /// `late`.
     fn time_for_work(pacer: &Pacer, late: Duration) -> u128 {
         let started = Duration::from_secs(1);
         let now = Cell::new(started);

@@ -1,9 +1,11 @@
 //! Table engine built on sled. It is selectable but not recommended.
 //!
-//! This module works around two gaps. Sled's `flush()` ends in `sync_file_range` on Linux, which
-//! does not guarantee durability, so [`Tables::flush`] fsyncs the database file and the files for
-//! oversized values itself. Sled has no consistent iterator, so writers are exclusive and views use
-//! before-images (see `before_images`).
+//! This module works around two limitations of sled:
+//!
+//! - Sled's `flush()` ends in `sync_file_range` on Linux, which does not guarantee durability. So
+//!   [`Tables::flush`] itself fsyncs the database file and the files for oversized values.
+//! - Sled has no consistent iterator. So writers take an exclusive lock, and views use
+//!   before-images (see `before_images`).
 //!
 //! One problem has no workaround: sled reuses space in its file before the replacement data is
 //! durable. A killed process loses nothing, but about one in a hundred tested power cuts left the
@@ -60,9 +62,11 @@ struct SledInner {
     dir: Arc<TablesDir>,
 }
 
-/// Attempts to take sled's own file lock. Only this process can be holding it, because the
-/// directory lock keeps others out: a database that was just closed releases it from a background
-/// thread.
+/// The maximum number of attempts to take sled's own file lock.
+///
+/// The directory lock keeps other processes out, so only this process can be holding sled's lock.
+/// That happens just after it has closed the database, because sled releases the lock from a
+/// background thread.
 const LOCK_ATTEMPTS_MAX: u32 = 100;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -83,7 +87,8 @@ fn open_database(config: &::sled::Config, dir: &TablesDir) -> Result<::sled::Db,
     try_open(config, dir)?.map_err(|error| to_store_error(dir, error))
 }
 
-/// Sled can panic on files that a power loss left inconsistent. That is reported as corruption.
+/// Tries once to open the database. Sled can panic on files that a power loss left inconsistent;
+/// such a panic is reported as corruption.
 fn try_open(
     config: &::sled::Config,
     dir: &TablesDir,
@@ -165,7 +170,7 @@ impl SledInner {
             if !synced.contains(&name) {
                 match File::open(entry.path()) {
                     Ok(file) => file.sync_all()?,
-                    // Sled removed it in the meantime, so nothing refers to it.
+                    // Sled removed this file after it was listed, so nothing refers to it any more.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => return Err(error),
                 }

@@ -15,7 +15,7 @@ use crate::StoreError;
 /// The marker file, in the tables' directory. It holds the key at which verification resumes, or is
 /// empty to start from the beginning.
 const SUSPECT_FILE: &str = "suspect";
-/// The time is checked once in this many rows.
+/// Verification checks whether it is out of time once per this many rows.
 const TIME_CHECK_INTERVAL: u64 = 64;
 
 /// Marks the tables in `dir` as suspect. The marker is not synced: if it is lost, the next failure
@@ -92,12 +92,14 @@ mod tests {
         tables.write(batch).expect("alive");
         mark(dir.path());
         for still_suspect in [true, false] {
-            // Each start runs out of time at its second check, after 64 rows.
+            // Each simulated start of the node runs out of time at its second time check, which
+            // comes after 64 rows.
             let checks = Cell::new(0);
             let is_out_of_time = || checks.replace(checks.get() + 1) > 0;
             verify_suspect_tables(&tables, dir.path(), is_out_of_time).expect("they are intact");
             assert_eq!(are_suspect(dir.path()), still_suspect);
-            // Later failures do not reset the progress.
+            // Marking the tables again, as a later failure would, must not reset the verification's
+            // progress.
             mark(dir.path());
         }
     }

@@ -18,18 +18,20 @@ use super::{Batch, Engine, KeyRange, Row, RowSummary, RowView, TablesOptions};
 use crate::stats::monotonic_now;
 use crate::{Disk as _, FsDisk, StoreError};
 
-/// The subdirectories of 0.1. Only its default engine has packs.
+/// The subdirectories that version 0.1 used. Only its default engine has the one for packs, which
+/// hold compressed groups of message rows.
 pub(super) const OLD_ROWS_DIR: &str = "data";
 const OLD_PACKS_DIR: &str = "packs";
-/// Free space for merges, besides that for the copy.
+/// Maximum free space required for merges, in addition to the space for the copy.
 const HEADROOM_BYTES_MAX: u64 = 128 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Turns all rows of 0.1, in ascending key order, into the current rows. Those may come in any
-/// order, but each key only once.
+/// Converts all rows of version 0.1, given in ascending key order, into rows of the current format.
+/// The output may be in any order, but must have each key only once.
 pub type ConvertRows = fn(Box<dyn RowView>) -> Box<dyn RowView>;
 
-/// Migrates the tables if they are of 0.1, and removes what is left of such tables.
+/// Migrates the tables if they have the format of version 0.1, and removes any remaining files of
+/// that format.
 pub(super) fn migrate(
     dir: &Arc<TablesDir>,
     marker: &Marker,
@@ -48,7 +50,8 @@ pub(super) fn migrate(
         dir.replace_marker(marker)?;
         tracing::info!(rows = copied.rows, "the tables are migrated and verified");
     }
-    // Also when the last process was killed between replacing the marker and syncing that.
+    // Sync even if nothing was migrated now. The previous process may have been killed after it
+    // replaced the marker, but before it synced the directory.
     dir.sync()?;
     remove_dir(&dir.path().join(OLD_ROWS_DIR))?;
     remove_dir(&dir.path().join(OLD_PACKS_DIR))
@@ -104,8 +107,8 @@ fn verify(
     }
 }
 
-/// A fault in the copy is never reported as corruption, which would make the node give up the old
-/// tables too.
+/// Returns the error for a fault in the new copy of the tables. It is never reported as corruption,
+/// because the node would then also discard the old tables, which are intact.
 fn copy_failed(engine: Engine, problem: impl std::fmt::Display) -> StoreError {
     let message = format!(
         "cannot migrate the tables ({problem}); those of version 0.1 are unchanged, so check the \

@@ -19,8 +19,8 @@ use store::{FsDisk, Journal};
 pub const GROUPS: u32 = 6;
 const DIR_ENV: &str = "JOURNAL_CHILD_DIR";
 const SEED_ENV: &str = "JOURNAL_CHILD_SEED";
-/// Maximum number of unacknowledged calls, and so how far the parent searches past the last
-/// acknowledged one.
+/// The maximum number of unacknowledged calls in the child. The parent therefore considers at most
+/// this many calls after the last acknowledged one.
 pub const IN_FLIGHT_MAX: u64 = 64;
 
 /// Reads a journal's contents into a model.
@@ -59,8 +59,8 @@ pub fn write_if_child() {
                 return; // The disk has failed.
             }
             let line = format!("{submitted}\n");
-            // A single unbuffered write: every printed number was acknowledged, even if the process
-            // dies right after.
+            // Print the number with a single unbuffered write. Every number that the parent reads
+            // was then acknowledged, even if this process dies right afterwards.
             if std::io::stdout().lock().write_all(line.as_bytes()).is_ok() {
                 count.store(submitted, Ordering::Release);
             }

@@ -250,9 +250,11 @@ impl RandomWorkload {
         self.calls.len()
     }
 
-    /// Checks a recovered journal against the model, and continues from its state. The first
-    /// incomplete call may have been applied in part, because an append writes one record per
-    /// entry.
+    /// Checks a recovered journal against the model, and makes its state the base for further
+    /// calls.
+    ///
+    /// The first call that did not complete may have been applied only in part, because an append
+    /// writes one record per entry.
     pub fn check_recovered(&mut self, recovered: &Journal) -> Result<(), String> {
         let mut model = self.base.clone();
         let mut differences = Vec::new();

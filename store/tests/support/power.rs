@@ -62,8 +62,8 @@ impl LoopbackDisk {
         self.mount()
     }
 
-    /// Retries briefly, because a child forked by another test holds our open files until it calls
-    /// exec.
+    /// Unmounts the file system. It retries briefly, because a child process forked by another test
+    /// keeps this test's files open until it calls exec.
     fn unmount(&self) -> Result<(), String> {
         let (_sender, pause) = channel::<()>();
         let mut result = Ok(());

@@ -31,7 +31,8 @@ pub(super) struct Inode {
     cached: Vec<u8>,
     durable: Vec<u8>,
     dirty: BTreeSet<usize>,
-    /// Open handles of the current incarnation of the process.
+    /// The number of handles that the simulated process has open. Handles from before its last
+    /// restart do not count.
     pub(super) handles: u32,
 }
 
@@ -122,7 +123,8 @@ fn unit_range(number: usize, size: usize, limit: usize) -> std::ops::Range<usize
     start..(start + size).min(limit)
 }
 
-/// Truncates or extends with zeros. Unoptimised, `Vec::resize` writes one byte at a time.
+/// Truncates `bytes` or extends it with zeros. This avoids `Vec::resize`, which writes one byte at
+/// a time in unoptimised builds.
 fn resize(bytes: &mut Vec<u8>, len: usize) {
     bytes.truncate(len);
     bytes.append(&mut vec![0; len - bytes.len()]);

@@ -1,6 +1,6 @@
 //! A block: one or a few KiB of sorted entries, the unit of compression, encryption and caching.
 //!
-//! Its parts are compressed apart, because they have little in common:
+//! Its parts are compressed separately, because they have little in common:
 //!
 //! ```text
 //! zstd(for each entry: its header, then the bytes of its key that differ from the previous key)
@@ -18,11 +18,13 @@ use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_
 
 use crate::tables::{RowChange, VALUE_BYTES_MAX};
 
-/// How blocks are written. Reading one row decodes its whole block, so the choice is between the
-/// space that rows take and the time that a lookup takes (decision 0106).
+/// The size and compression level with which blocks are written.
+///
+/// Reading one row decodes its whole block, so these options trade the space that rows take against
+/// the time that a lookup takes (decision 0106).
 ///
 /// A reader need not know the options: the index has a block's length, and zstd frames describe
-/// themselves. So they can change without a new file format.
+/// themselves. So the options can change without a new file format.
 #[derive(Clone, Copy)]
 pub(super) struct BlockOptions {
     /// A data block ends at this size before compression.
@@ -31,11 +33,12 @@ pub(super) struct BlockOptions {
 }
 
 impl BlockOptions {
-    /// For messages, which are most of the data and are read a page at a time. Level 1 is the
-    /// fastest zstd level with Huffman coding, which is most of the gain on short texts.
+    /// The options for messages, which are most of the data and are read a page at a time. Level 1
+    /// is the fastest zstd level with Huffman coding, which provides most of the compression on
+    /// short texts.
     pub(super) const FOR_SIZE: Self = Self { target_bytes: 8 << 10, compression_level: 1 };
-    /// For small rows that are read one by one and soon replaced. A negative zstd level only
-    /// removes repetitions, as LZ4 does, so a reader has no Huffman table to build.
+    /// The options for small rows that are read one by one and soon replaced. A negative zstd level
+    /// only removes repetitions, as LZ4 does, so a reader has no Huffman table to build.
     pub(super) const FOR_LOOKUPS: Self = Self { target_bytes: 1 << 10, compression_level: -1 };
 }
 
@@ -48,9 +51,9 @@ pub(super) struct Entry<'a> {
     pub(super) key: &'a [u8],
     /// `None` is a tombstone: it hides the row's older versions.
     pub(super) value: Option<&'a [u8]>,
-    /// When this version was written.
+    /// The generation of the batch that wrote this version.
     pub(super) written: Generation,
-    /// When content of the row was last erased, or 0.
+    /// The generation of the last batch that erased content of this row, or 0 if none did.
     pub(super) erased: Generation,
 }
 
@@ -67,7 +70,8 @@ impl Entry<'_> {
     }
 }
 
-/// Stored in postcard, where a number is a varint.
+/// The header of an entry in a block. It is encoded with postcard, which writes each number as a
+/// varint.
 #[derive(Serialize, Deserialize)]
 struct EntryHeader {
     is_tombstone: bool,
@@ -89,7 +93,7 @@ pub(super) struct BlockBuilder {
     newest: Generation,
 }
 
-/// An encoded block, and what an index says of it.
+/// An encoded block, with the information that its index entry needs.
 pub(super) struct EncodedBlock {
     pub(super) bytes: Vec<u8>,
     pub(super) last_key: Vec<u8>,
@@ -248,8 +252,10 @@ impl Block {
         (0..self.len()).map(|position| self.entry(position))
     }
 
-    /// Returns whether the keys ascend, and end as an index says: with `last_key`, and with no entry
-    /// after the generation `newest`. Otherwise a lookup or an incremental backup could miss a row.
+    /// Returns whether the block is consistent with its index entry: the keys ascend, the last one
+    /// is `last_key`, and no entry is newer than the generation `newest`.
+    ///
+    /// If a block did not match its index, a lookup or an incremental backup could miss a row.
     pub(super) fn matches_index(&self, last_key: &[u8], newest: Generation) -> bool {
         self.last_key() == last_key
             && self.entries.iter().all(|entry| entry.written <= newest)
@@ -261,7 +267,8 @@ impl Block {
         self.entries.partition_point(|offsets| &self.bytes[offsets.key_range()] < key)
     }
 
-    /// Like [`Self::lower_bound`], but returns the last position if all keys are less.
+    /// Like [`Self::lower_bound`], but returns the position of the last entry if all keys are less
+    /// than `key`.
     pub(super) fn nearest(&self, key: &[u8]) -> usize {
         self.lower_bound(key).min(self.len() - 1)
     }

@@ -1,4 +1,5 @@
-//! Long reads of one state of the tables: all rows, their summaries, or what has changed.
+//! Checkpoints, which allow long reads of one fixed state of the tables. A checkpoint provides all
+//! rows, their summaries, or the changes since an earlier checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,14 +37,17 @@ impl PendingCheckpoint {
 /// Identifies a state of one node's tables. It stays valid across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointId {
-    /// A random number that tells these tables from others, and from a restored copy of them.
+    /// A random number that distinguishes these tables from other tables, including a restored copy
+    /// of the same tables.
     pub incarnation: u64,
     /// The number of batches that the engine had written.
     pub generation: u64,
 }
 
-/// A durable state of some key ranges. It keeps all files of that state on disk, so turn it into
-/// [rows](Self::into_rows) or [changes](Self::into_changes) soon: those release what they have read.
+/// A durable state of some key ranges.
+///
+/// It keeps all files of that state on disk, so convert it into [rows](Self::into_rows) or
+/// [changes](Self::into_changes) soon. Those readers release each file once they have read it.
 #[derive(Clone)]
 pub struct Checkpoint {
     pub(super) storage: Arc<Storage>,
@@ -84,8 +88,8 @@ impl Checkpoint {
 
     /// Returns the summary of the partitions that lie wholly in `range`. Reads nothing.
     ///
-    /// It includes the rows that were [lost](Self::lost_in), as they were then. See
-    /// [`Self::has_outdated_summaries`].
+    /// The summary still includes the rows that were [lost](Self::lost_in), with the values that
+    /// they had when they were lost. See [`Self::has_outdated_summaries`].
     pub fn summary_of(&self, range: &KeyRange) -> RowSummary {
         let mut sum = RowSummary::default();
         for (_, state) in self.manifest.partitions_in(&self.storage.layout, range) {
@@ -94,9 +98,10 @@ impl Checkpoint {
         sum
     }
 
-    /// Returns whether a lost row may have been replaced or deleted since. The summary of its
-    /// partition is then wrong, and may equal that of an older state: the deletion of a lost message
-    /// leaves it as it was.
+    /// Returns whether a lost row may have been replaced or deleted after it was lost.
+    ///
+    /// The summary of its partition is then wrong, and may equal the summary of an older state. For
+    /// example, deleting a lost message leaves the summary unchanged.
     pub fn has_outdated_summaries(&self) -> bool {
         let mut changed = self.manifest.lost.iter().filter(|lost| lost.is_changed);
         changed.any(|lost| self.ranges.iter().any(|range| range.overlaps(&lost.keys)))
@@ -113,10 +118,11 @@ impl Checkpoint {
         Box::new(AllRows(Changes { storage: Arc::clone(&self.storage), parts }))
     }
 
-    /// Returns what the files still have of a [lost](Self::lost_in) range, up to about `bytes_max`.
+    /// Returns the rows that the files still have in a [lost](Self::lost_in) range, up to about
+    /// `bytes_max`.
     ///
-    /// **Any of these rows may be outdated, or deleted:** the lost block may have replaced it. Use
-    /// them only if a summary proves them right.
+    /// **Any of these rows may be outdated or deleted,** because the lost block may have held a
+    /// newer version or a tombstone. Use them only if a summary proves that they are correct.
     ///
     /// # Errors
     /// If the disk fails or the files are corrupt.
@@ -164,15 +170,18 @@ impl Checkpoint {
         Ok(versions)
     }
 
-    /// Returns all rows. The view fails if they do not add up to their summaries.
+    /// Returns a view of all rows. Reading from the view fails if the rows of a partition do not
+    /// match the partition's summary.
     pub fn into_rows(self) -> Box<dyn RowView> {
         let parts = self.ranges.iter().map(|range| self.part(range.clone(), None)).collect();
         Box::new(AllRows(Changes { storage: self.storage, parts }))
     }
 
-    /// Returns what turns the rows at `since` into the rows of this checkpoint, reading only the
-    /// blocks with changes. Unless it [descends from](Self::descends_from) `since`, that is a
-    /// [`Change::Reset`] and all rows of each range.
+    /// Returns the changes that turn the rows at `since` into the rows of this checkpoint. Only the
+    /// blocks that contain changes are read.
+    ///
+    /// If this checkpoint does not [descend from](Self::descends_from) `since`, the result for each
+    /// range is a [`Change::Reset`] followed by all its rows.
     pub fn into_changes(self, since: CheckpointId) -> Changes {
         let mut parts = VecDeque::new();
         for range in &self.ranges {
@@ -190,7 +199,9 @@ impl Checkpoint {
         Changes { storage: self.storage, parts }
     }
 
-    /// Returns the parts of `range` whose deletions after `since` are not all known.
+    /// Returns the parts of `range` in which tombstones written after `since` may already have been
+    /// dropped. Deletions there cannot be listed, so the reader needs a `Change::Reset` and all
+    /// current rows.
     fn ranges_to_reset(&self, range: &KeyRange, since: CheckpointId) -> Vec<KeyRange> {
         if !self.descends_from(since) {
             return vec![range.clone()];
@@ -233,13 +244,15 @@ impl Checkpoint {
 /// One difference between two checkpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// All earlier rows in the range are void, and may hold erased content. Its current rows follow.
+    /// The reader must discard all earlier rows in the range, which may hold erased content. The
+    /// range's current rows follow.
     Reset(KeyRange),
     /// A row was written or deleted.
     Row {
         /// Its key and current value.
         row: RowChange,
-        /// Whether earlier values of the row hold erased content, so that their copies must go too.
+        /// Whether earlier values of the row hold erased content, so that any copies of them must
+        /// be deleted too.
         erases: bool,
     },
 }
@@ -295,11 +308,13 @@ impl RowView for AllRows {
     }
 }
 
-/// Reads all rows of a range, and checks each whole partition against its summary. Block checksums
-/// find what the disk has changed; this also finds a row that a merge has dropped or altered.
+/// Reads all rows of a range, and checks each whole partition against its summary.
+///
+/// Block checksums only detect corruption by the disk. This check also detects a row that a merge
+/// has wrongly dropped or altered.
 struct VerifiedScan {
     scan: MergedScan<'static>,
-    /// The summary of the rows that are still to come in each partition.
+    /// For each partition, the expected summary of the rows that have not been read yet.
     unread: VecDeque<(Partition, RowSummary)>,
 }
 

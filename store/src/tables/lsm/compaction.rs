@@ -1,4 +1,5 @@
-//! The two ways in which entries are rewritten: merging runs, and cleaning one file.
+//! Compaction, which rewrites entries in one of two ways: *merging* several runs, or *cleaning* one
+//! file, which rewrites it without its erased content and other garbage.
 //!
 //! Both write at most one file in a step, and leave out every entry that a newer run replaces. So a
 //! new file holds no erased content.
@@ -19,13 +20,17 @@ use super::storage::{FileId, Storage};
 use crate::StoreError;
 use crate::tables::{Engine, KeyRange, successor_key};
 
-/// A run is merged with all newer ones when they are this many times its size (size-tiered
-/// compaction). Each time the data triples, a lookup has one more run to check, and a row is
-/// rewritten at most once more.
+/// A run is merged with all newer runs once they are together this many times its size (size-tiered
+/// compaction).
+///
+/// Each time the data triples, a lookup has one more run to check, and a row is rewritten at most
+/// once more.
 const SIZE_RATIO: u64 = 2;
-/// A run counts as at least a file divided by this, so that tiny runs do not form tiers of their own.
+/// When runs are compared by size, each counts as at least the target file size divided by this
+/// number. That keeps tiny runs from forming tiers of their own.
 const RUN_SIZE_MIN_DIVISOR: u64 = 32;
-/// A step of a merge ends after reading this many files' worth, even if most entries were dropped.
+/// A merge step ends after it has read as much data as fits in this many files, even if it dropped
+/// most of the entries.
 const STEP_INPUT_FILES_MAX: u64 = 4;
 
 /// Returns how many of the newest runs are due to be merged.
@@ -42,13 +47,16 @@ fn runs_to_merge(runs: &[Run], run_bytes_min: u64) -> Option<usize> {
     count
 }
 
-/// Returns what the output of a merge may hold. Mixed runs are the oldest, so the last input tells.
+/// Returns which kind of rows the output of a merge may hold. If any input has mixed rows, the
+/// oldest one does, because mixed runs are always the oldest. So the last (oldest) input decides.
 fn merged_contents(inputs: &[Run]) -> RunContents {
     inputs.last().expect("a merge has inputs").contents
 }
 
-/// Advances the merge of the newest runs, so that a long merge does not hold up the short ones.
-/// Returns the next manifest, or `None` if there is nothing to merge.
+/// Advances a merge by one step. Returns the next manifest, or `None` if there is nothing to merge.
+///
+/// If several merges are in progress, the one with the newest runs goes first, so that a long merge
+/// does not hold up the short ones.
 pub(super) fn merge_step(
     storage: &Storage,
     file_set: &mut FileSet,
@@ -56,7 +64,8 @@ pub(super) fn merge_step(
 ) -> Result<Option<Manifest>, StoreError> {
     let mut next = current.clone();
     let run_bytes_min = file_set.target_bytes / RUN_SIZE_MIN_DIVISOR;
-    // History first, because a run that is inserted among the state runs moves all later ones.
+    // Handle the history runs first, because inserting a run among the state runs shifts the
+    // positions of all later runs.
     let state_runs = next.state_runs();
     for tier in [state_runs..next.runs.len(), 0..state_runs] {
         let runs = &next.runs[tier.clone()];
@@ -86,7 +95,8 @@ pub(super) fn merge_step(
     Ok(Some(next))
 }
 
-/// What existed when a cleaning began. Later garbage is left to the next one, so that it ends.
+/// Limits one pass of file cleaning to the garbage that existed when the pass began. Later garbage
+/// is left to the next pass, so that each pass terminates.
 #[derive(Clone, Copy)]
 pub(super) struct CleaningScope {
     pub(super) generation: Generation,
@@ -109,8 +119,10 @@ pub(super) fn clean_step(
     current: &Manifest,
     scope: CleaningScope,
 ) -> Result<Option<Manifest>, StoreError> {
-    // Oldest first: a tombstone can go only after the versions that it hides. So a private key is
-    // dropped when its file has its turn, and does not make the new file due again.
+    // Clean the oldest runs first, because a tombstone can be dropped only after the older versions
+    // that it hides are gone. This matters for the tombstone of a private key, which must itself be
+    // erased. In this order, it can be dropped when its own file is cleaned, so the new file does
+    // not need cleaning again.
     let found = current.runs.iter().enumerate().rev().find_map(|(position, run)| {
         Some((position, run.files.iter().position(|file| scope.includes(file))?))
     });
@@ -118,7 +130,8 @@ pub(super) fn clean_step(
     let sst = &current.runs[run].files[file].sst;
     let mut replacements = Vec::new();
     let mut next_key = Some(sst.first_key.clone());
-    // More than one pass is needed only if files were larger when this one was written.
+    // This loop usually runs once. It runs more often only if the file was written when the target
+    // file size was larger, so that it now needs several files.
     while let Some(start) = next_key {
         let keys = KeyRange::new(start, successor_key(&sst.last_key));
         let copied = copy_live_entries(storage, file_set, current, run..run + 1, keys)?;
@@ -126,7 +139,8 @@ pub(super) fn clean_step(
         next_key = copied.next_key;
     }
     for RunFile { garbage, .. } in &mut replacements {
-        // Its tombstones are still needed, and would be at the next cleaning too.
+        // The tombstones that remain in the new file are still needed, and would also be needed at
+        // the next cleaning. So do not count them as dead.
         garbage.tombstone_bytes += std::mem::take(&mut garbage.dead_bytes);
     }
     let mut next = current.clone();
@@ -140,7 +154,8 @@ struct Copied {
     next_key: Option<Vec<u8>>,
 }
 
-/// Returns whether a tombstone must stay for incremental readers, even if it hides nothing.
+/// Returns whether a tombstone must be kept even if it hides no older version, because incremental
+/// readers, such as backups, need it to learn of the deletion.
 fn is_kept_for_readers(storage: &Storage, manifest: &Manifest, tombstone: Entry<'_>) -> bool {
     let partition = manifest.partitions.get(&storage.layout.partition(tombstone.key));
     partition.is_some_and(|partition| tombstone.written > partition.tombstone_horizon)
@@ -203,8 +218,8 @@ impl EntryChecksum {
     }
 }
 
-/// Reads new files back, before they take the place of the only other copy of their entries on this
-/// node. The scan also checks their indexes and filters.
+/// Verifies new files by reading them back, before they replace the only other copy of their
+/// entries on this node. The scan also checks their indexes and filters.
 fn verify_output(
     storage: &Storage,
     files: &[RunFile],

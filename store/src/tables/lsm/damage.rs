@@ -1,22 +1,23 @@
-//! What the engine does about a block that it cannot read (decision 0022).
+//! Handles a block that the engine cannot read (decision 0022).
 //!
 //! Suppose that a bit flips in a block with messages 100 to 130 of one conversation.
 //!
-//! 1. **A read meets the block** and fails. The file is noted in [`FoundDamage`].
+//! 1. **A read encounters the block** and fails. The file is noted in [`FoundDamage`].
 //! 2. **The file is salvaged**: it is written again without that block, so that batches, merges and
-//!    erasure can go on. The block's keys become a *lost range* in the manifest. Reads there must
-//!    fail, and not just find nothing: the block may have held the tombstone of a deleted message,
-//!    whose text is still in an older run.
+//!    erasure can go on. The block's keys become a *lost range* in the manifest. Reads in that
+//!    range must fail instead of skipping the block. The block may have held the tombstone of a
+//!    deleted message whose text is still in an older run.
 //! 3. **The loss is confirmed.** The engine keeps a *summary* (rows, bytes and checksum) of each
 //!    *partition* (the keys with one short prefix, such as a slot). A block of a small run can span
-//!    hundreds of partitions, and have rows of only a few. So each partition in the range is read and
-//!    compared with its summary. The range shrinks to those that differ, and to nothing if newer runs
-//!    had replaced all its rows. *History* rows, such as messages, are in runs of their own. A bad
-//!    block there loses only history, and one in another run loses none.
+//!    hundreds of partitions but have rows in only a few. So each partition in the range is read
+//!    and compared with its summary. The lost range shrinks to the partitions that differ, and
+//!    disappears if newer runs had already replaced all rows of the block. *History* rows, such as
+//!    messages, are in runs of their own. A bad block in such a run loses only history rows, and a
+//!    bad block in another run loses no history rows.
 //! 4. **The range is repaired**, when the caller has the right rows from another replica.
 //!
-//! The few *vital rows*, without which the node could not ask another replica for help, have a copy in
-//! the manifest. They are repaired from there, right after step 3.
+//! The few *vital rows*, without which the node could not ask another replica for help, have a copy
+//! in the manifest. They are repaired from that copy, right after step 3.
 //!
 //! Each step is one change of the manifest, so a crash leaves the state before or after it.
 //!
@@ -42,7 +43,7 @@ impl Tree {
         !self.storage.found_damage.lock().is_empty() || !self.current().lost.is_empty()
     }
 
-    /// Step 2, for all damage that reads have found.
+    /// Salvages the files in which reads have found damage (step 2 in the module docs).
     pub(super) fn salvage(&self, writer: &mut Writer) -> Result<(), StoreError> {
         let found = self.storage.found_damage.lock().clone();
         if found.is_empty() {
@@ -62,8 +63,9 @@ impl Tree {
     pub(super) fn mark_lost(&self, range: &KeyRange) -> Result<(), StoreError> {
         let _repairing = self.repair_lock.lock();
         let mut writer = self.lock_writer()?;
-        // These rows have missed changes, and their summaries have missed the same ones. Comparing
-        // the two would find nothing, so the range is confirmed at once.
+        // The caller knows that these rows have missed changes. Their summaries have missed the
+        // same changes, so comparing the rows with the summaries would find no difference.
+        // Therefore skip that step and record the loss as already confirmed.
         let (keys, contents) = (range.clone(), RunContents::Mixed);
         let lost = LostRange { keys, is_confirmed: true, contents, is_changed: true };
         self.commit_losses(&mut writer, Manifest::clone(&self.current()), vec![lost])
@@ -77,7 +79,9 @@ impl Tree {
     ) -> Result<(), StoreError> {
         next.generation += 1;
         for range in lost {
-            // Tombstones may be gone, so the next incremental backup must read these partitions whole.
+            // The lost blocks may have held tombstones, so deletions in these partitions can no
+            // longer be listed. Advance their tombstone horizon, which makes the next incremental
+            // backup read them whole.
             for partition in next.partitions_overlapping(&self.storage.layout, &range.keys) {
                 let state = Arc::make_mut(&mut next.partitions).entry(partition).or_default();
                 state.tombstone_horizon = next.generation;
@@ -88,7 +92,8 @@ impl Tree {
         self.commit_generation(writer, next)
     }
 
-    /// Steps 2 and 3. Returns the ranges that are lost after them.
+    /// Salvages damaged files and confirms the losses (steps 2 and 3 in the module docs). Returns
+    /// the ranges that are still lost afterwards.
     pub(super) fn lost_ranges(&self) -> Result<Vec<KeyRange>, StoreError> {
         while self.has_damage() {
             if !self.storage.found_damage.lock().is_empty() {
@@ -105,12 +110,17 @@ impl Tree {
         Ok(manifest.lost_in(&KeyRange::all()))
     }
 
-    /// Step 3, for one range. Returns false if all are confirmed. It may read for long, and so holds
-    /// up no batch: a batch changes a partition's rows and its summary alike.
+    /// Confirms one lost range (step 3 in the module docs). Returns false if all are already
+    /// confirmed.
+    ///
+    /// The reads may take long, so batches are not blocked meanwhile. That is safe because a batch
+    /// changes a partition's rows and its summary in the same way, and so does not affect the
+    /// difference between them.
     fn confirm_one_loss(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
         let manifest = self.current();
-        // Others only append to the list while the repair lock is held, so the position stays valid.
+        // While the repair lock is held, other threads can only append to the list, so the position
+        // stays valid.
         let Some(position) = manifest.lost.iter().position(|lost| !lost.is_confirmed) else {
             return Ok(false);
         };
@@ -126,7 +136,8 @@ impl Tree {
         drop(manifest);
         let mut writer = self.lock_writer()?;
         let mut next = Manifest::clone(&self.current());
-        // A batch may have changed the entry meanwhile.
+        // Take the list entry from the current manifest, because a batch may have changed it
+        // meanwhile.
         let lost = LostRange { is_confirmed: true, ..next.lost[position].clone() };
         let confirmed = confirmed.into_iter().map(|keys| LostRange { keys, ..lost.clone() });
         next.lost.splice(position..=position, confirmed);
@@ -137,7 +148,8 @@ impl Tree {
     /// Repairs one lost range of vital rows from the manifest's copy. Returns false if there is none.
     fn restore_vital_rows(&self) -> Result<bool, StoreError> {
         let _repairing = self.repair_lock.lock();
-        // These rows change with every batch, so no batch may come between the copy and the repair.
+        // Vital rows change with every batch. So the writer lock is held below from reading the
+        // manifest's copy until the repair is committed, and no batch can come in between.
         let is_vital = |lost: &&LostRange| {
             lost.is_confirmed && (self.storage.layout.is_vital)(&lost.keys.start)
         };
@@ -157,9 +169,10 @@ impl Tree {
         Ok(true)
     }
 
-    /// Step 4.
+    /// Replaces the rows of a lost range with `rows` (step 4 in the module docs).
     pub(super) fn repair(&self, range: &KeyRange, rows: RowSource<'_>) -> Result<(), StoreError> {
-        // A range that is not confirmed yet would stay lost.
+        // Confirm all losses first, because the repair would leave an unconfirmed range marked as
+        // lost.
         self.lost_ranges()?;
         let _repairing = self.repair_lock.lock();
         let plan = RepairPlan::new(&self.storage, &self.current(), range, rows)?;
@@ -176,7 +189,8 @@ impl Tree {
         for (partition, error) in &plan.summary_errors {
             Arc::make_mut(&mut next.partitions).entry(*partition).or_default().summary -= *error;
         }
-        // An unconfirmed range was lost after the plan was made, and stays.
+        // A range that is still unconfirmed here was lost after the plan was made. The plan does
+        // not cover it, so it stays lost.
         let remainder = |lost: LostRange| {
             let repaired = if lost.is_confirmed { std::slice::from_ref(range) } else { &[] };
             let parts = lost.keys.without(repaired).into_iter();
@@ -188,15 +202,16 @@ impl Tree {
     }
 }
 
-/// Returns a lost range that is still to be confirmed.
+/// Creates a lost range that has not been confirmed yet.
 fn suspected(keys: KeyRange, contents: RunContents) -> LostRange {
     LostRange { keys, is_confirmed: false, contents, is_changed: false }
 }
 
-/// What turns the remaining rows of a lost range into the right ones.
+/// The changes that turn the surviving rows of a lost range into the correct rows.
 struct RepairPlan {
     changes: Vec<RowChange>,
-    /// By how much the summaries are off, of the partitions that are whole again afterwards.
+    /// For each partition that is complete again after the repair, the amount by which its recorded
+    /// summary is wrong.
     summary_errors: Vec<(Partition, RowSummary)>,
 }
 
@@ -238,7 +253,8 @@ impl RepairPlan {
     }
 }
 
-/// Returns a partition's recorded summary less that of the rows in its files: zero if it is intact.
+/// Returns a partition's recorded summary minus the summary of the rows that its files actually
+/// hold. The result is zero if the partition is intact.
 fn summary_error(
     storage: &Storage,
     manifest: &Manifest,
@@ -254,7 +270,8 @@ fn summary_error(
     Ok(error)
 }
 
-/// Replaces the damaged files of `manifest` by what is readable of them. Returns the keys of the rest.
+/// Replaces the damaged files of `manifest` with copies of their readable blocks. Returns the key
+/// ranges of the unreadable blocks.
 fn salvage_files(
     storage: &Storage,
     file_set: &mut FileSet,
@@ -288,7 +305,8 @@ fn salvage_files(
             }
             let ranges = KeyRange::union(salvage.lost).into_iter();
             lost.extend(ranges.map(|keys| suspected(keys, run.contents)));
-            // The copy has the same replaced and erased entries.
+            // The copy contains the same replaced and erased entries as the original, so it
+            // inherits the original's garbage statistics.
             let copies = salvage.output.finish()?.into_iter();
             run.files.extend(copies.map(|copy| RunFile { garbage: *garbage, ..copy }));
         }
@@ -301,7 +319,7 @@ struct Salvage<'a> {
     storage: &'a Storage,
     sst: &'a SstFile,
     output: RunWriter<'a>,
-    /// All lower keys have been copied, or are in `lost`.
+    /// Every key below this one has either been copied or is covered by `lost`.
     next_key: Bytes,
     lost: Vec<KeyRange>,
 }
@@ -315,10 +333,12 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Copies all that is below `index`: sections, or data blocks if it `is_section`.
+    /// Copies everything that `index` points to. Those are data blocks if `is_section` is set, and
+    /// otherwise whole sections.
     fn copy_children(&mut self, index: &Block, is_section: bool) -> Result<(), StoreError> {
         for entry in index.entries() {
-            // The cache may still have what the disk has lost. If not, this reads a second time.
+            // If the read from disk fails, try the cache, which may still have the block. On a
+            // cache miss, this reads from the disk a second time.
             let block = Child::decode(self.storage, self.sst.id(), entry).and_then(|child| {
                 let read = |caching| self.storage.block(child.block, caching);
                 read(Caching::Uncached).or_else(|_| read(Caching::Cached))

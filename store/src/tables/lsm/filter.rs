@@ -2,7 +2,8 @@
 //!
 //! The bits of a key come from one hash (Kirsch and Mitzenmacher, "Less Hashing, Same Performance").
 
-/// With `PROBES`, it gives three false positives in a thousand lookups.
+/// The filter's size per key. Together with `PROBES`, it gives three false positives in a thousand
+/// lookups.
 const BITS_PER_KEY: usize = 12;
 const PROBES: u32 = 8;
 

@@ -12,8 +12,10 @@ use super::manifest::{MANIFEST_FILE, Manifest};
 use crate::MemoryDisk;
 use crate::tables::{Batch, Direction, KeyRange, Tables as _, TablesOptions};
 
-/// Decodes `bytes` as a block, and also as the parts of one: the first two bytes give the lengths of
-/// the keys and of the values. A block that decodes must be the same after it is encoded again.
+/// Decodes `bytes` as a block. Also builds a block from `bytes`, using the first two bytes as the
+/// lengths of the keys and of the values, and decodes that.
+///
+/// A block that decodes must be the same after it is encoded again.
 pub fn table_block(bytes: &[u8]) {
     drop(Block::decode(bytes));
     let [keys_len, values_len, rest @ ..] = bytes else { return };

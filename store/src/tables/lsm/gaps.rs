@@ -1,7 +1,8 @@
-//! Remembers the key ranges in which scans have found only tombstones, so that later scans skip them.
+//! Remembers *gaps*: key ranges in which scans have found only tombstones. Later scans skip them.
 //!
-//! Tombstones outlive merges (decision 0093). Without this, a scan of a queue or of an index whose rows
-//! come and go would cost every row that has ever been there.
+//! Merges do not always remove tombstones (decision 0093). Without gaps, a scan of a queue, or of
+//! an index whose rows come and go, would have to pass the tombstone of every row that has ever
+//! been there.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,11 @@ use parking_lot::Mutex;
 use super::block::Generation;
 use crate::tables::{Direction, KeyRange, RowChange};
 
-/// A scan that passes this many tombstones in a row records a gap. Fewer cost less than a new seek.
+/// A scan that passes this many consecutive tombstones records a gap. Reading past fewer tombstones
+/// is cheaper than a new seek.
 pub(super) const GAP_TOMBSTONES_MIN: usize = 128;
-/// The most gaps, at about 200 bytes each. At the limit, all are forgotten and found again.
+/// Maximum number of gaps, at about 200 bytes each. At the limit, all gaps are forgotten, and later
+/// scans find them again.
 const GAPS_MAX: usize = 32_768;
 
 /// Disjoint key ranges that have no rows.
@@ -22,7 +25,8 @@ pub(super) struct Gaps(Mutex<GapState>);
 
 #[derive(Default)]
 struct GapState {
-    /// The batch as of which the gaps are empty. They say nothing about any other.
+    /// The generation at which the gaps are known to be empty. They are not valid for any other
+    /// generation.
     generation: Generation,
     /// The end of each gap, by its start.
     ends: BTreeMap<Bytes, Bytes>,
@@ -75,12 +79,14 @@ impl Gaps {
         state.ends.insert(range.start, range.end);
     }
 
-    /// Forgets all gaps, because rows have changed at `generation` without a batch.
+    /// Forgets all gaps. Call it when rows have changed at `generation` in some way other than
+    /// through an ordinary batch.
     pub(super) fn clear(&self, generation: Generation) {
         *self.0.lock() = GapState { generation, ends: BTreeMap::new() };
     }
 
-    /// Cuts the rows of the batch `generation` out of the gaps. Must be called before it is visible.
+    /// Updates the gaps for the batch with this `generation`, so that no gap covers a key that the
+    /// batch writes. Must be called before that batch becomes visible.
     pub(super) fn advance(&self, generation: Generation, changes: &[RowChange]) {
         let mut state = self.0.lock();
         state.generation = generation;

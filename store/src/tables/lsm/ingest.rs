@@ -1,7 +1,8 @@
-//! Writes a batch as two new runs: one of history, and one of all other rows.
+//! Writes a batch as two new runs: one of history rows, and one of all other rows.
 //!
-//! Each key is looked up first. For a new key that costs a few filter probes. For a known one it
-//! yields the value that is replaced, and so keeps the summaries and each file's garbage current.
+//! Each key is looked up first. For a new key, the lookup costs only a few filter probes. For an
+//! existing key, it yields the value that is being replaced, which is needed to keep the summaries
+//! and each file's garbage statistics up to date.
 //!
 //! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
@@ -54,7 +55,9 @@ pub(super) fn ingest(
             copy_vital_rows(Arc::make_mut(&mut next.vital_rows), changes);
         }
         let state = partitions.entry(partition).or_default();
-        // From here on, an incremental reader is better off reading the rows that are left.
+        // If more bytes have been deleted than remain in the partition, an incremental reader is
+        // better off reading the remaining rows than the tombstones. So advance the tombstone
+        // horizon, the generation up to which tombstones may be dropped.
         if state.deleted_bytes > state.summary.bytes {
             state.tombstone_horizon = next.generation;
             state.deleted_bytes = 0;
@@ -97,7 +100,8 @@ struct BatchWriter<'a> {
     layout: &'a RowLayout,
     generation: Generation,
     lookups: Vec<RunLookup<'a>>,
-    /// The next manifest's copy of the runs that `lookups` search.
+    /// The runs that `lookups` search, as copied into the next manifest. Their garbage statistics
+    /// are updated here.
     runs: &'a mut [Run],
     private_deletions: &'a mut Arc<BTreeMap<Vec<u8>, Generation>>,
     lost: &'a mut [LostRange],
@@ -115,7 +119,9 @@ impl BatchWriter<'_> {
         let hash = KeyHash::new(key);
         let previous = find_newest(&mut self.lookups, key, hash)?;
         let old = previous.as_ref().and_then(|(_, found)| found.entry.value);
-        // A new row just adds to the summary. These changes may also cancel a change that is lost.
+        // Inserting a new row only adds to the summary, which stays correct. But a replacement or a
+        // deletion inside a lost range may override a version that was lost, and that version
+        // cannot be subtracted from the summary. So mark the range as changed.
         if old.is_some() || new.is_none() {
             let affected = self.lost.iter_mut().filter(|lost| lost.keys.contains(key));
             affected.for_each(|lost| lost.is_changed = true);
@@ -148,7 +154,8 @@ impl BatchWriter<'_> {
         self.output.add(entry, hash)
     }
 
-    /// Older versions than the replaced one may have the same content.
+    /// Marks every file that has a version of `key` as holding erased content. Marking only the
+    /// replaced version is not enough, because older versions may have the same content.
     fn mark_all_versions_erased(&mut self, key: &[u8], hash: KeyHash) -> Result<(), StoreError> {
         for (lookup, run) in self.lookups.iter_mut().zip(&mut *self.runs) {
             if let Some(found) = lookup.find_stored(key, hash)? {
@@ -159,7 +166,8 @@ impl BatchWriter<'_> {
     }
 }
 
-/// Updates the files that overlap `partitions`, whose tombstones may be dropped from now on.
+/// Counts the tombstones of the files that overlap `partitions` as dead. These partitions have a
+/// new tombstone horizon, so their tombstones may be dropped from now on.
 fn count_tombstones_as_dead(
     layout: &RowLayout,
     runs: &mut [Run],

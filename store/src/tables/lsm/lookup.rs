@@ -16,7 +16,7 @@ use crate::StoreError;
 pub(super) struct RunLookup<'a> {
     storage: &'a Storage,
     run: &'a Run,
-    /// Applies to data blocks. Filters and indexes are always cached.
+    /// How data blocks use the cache. Filters and indexes are always cached.
     caching: Caching,
     section: Option<Section<'a>>,
     block: Option<Arc<Block>>,
@@ -58,7 +58,8 @@ impl<'a> RunLookup<'a> {
         self.find_stored(key, hash)
     }
 
-    /// Like [`Self::find`], but also finds an entry that a merge has already copied to its output.
+    /// Like [`Self::find`], but also finds an entry that is now ignored because an unfinished merge
+    /// has already copied it to its output.
     pub(super) fn find_stored(
         &mut self,
         key: &[u8],
@@ -83,7 +84,8 @@ impl<'a> RunLookup<'a> {
         Ok((entry.key == key).then_some(Found { file, entry }))
     }
 
-    /// Returns false only if no key from `start` on has the prefix of `start`, whose hash is given.
+    /// Returns whether the run may have a key at or after `start` with the same prefix as `start`.
+    /// The caller passes the hash of that prefix. A result of false is definite.
     pub(super) fn may_have_prefix(
         &mut self,
         start: &[u8],

@@ -1,11 +1,12 @@
 //! The manifest: which files make up the tables, and what is known about their contents.
 //!
-//! In memory it is immutable, so a reader that holds one has a consistent snapshot. On disk it is
-//! one file in postcard, which a rename replaces atomically. Without it no row can be read, so it
-//! is stored twice. A change to these types changes the format of the tables.
+//! In memory the manifest is immutable, so a reader that holds one has a consistent snapshot. On
+//! disk it is one file in postcard, which a rename replaces atomically. No row can be read without
+//! the manifest, so it is stored twice. A change to these types changes the format of the tables.
 //!
-//! Version 0.2 must be able to open the tables again if an upgrade is rolled back. What it does not
-//! know is therefore stored after the rest, as an [`Extension`], where it ignores it.
+//! Version 0.2 must be able to open the tables again if an upgrade is rolled back. The fields that
+//! it does not know are therefore stored at the end of the file, as an [`Extension`], which version
+//! 0.2 ignores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,26 +21,35 @@ use crate::StoreError;
 use crate::tables::{KeyRange, Partition, RowLayout, RowSummary};
 
 pub(in crate::tables) const MANIFEST_FILE: &str = "manifest";
-/// The manifest and its copy, each with the name under which its next version is prepared.
+/// The file names of the manifest and of its copy. Each is paired with the temporary name under
+/// which its next version is written.
 pub(super) const MANIFEST_FILES: [(&str, &str); 2] =
     [(MANIFEST_FILE, "manifest.new"), ("manifest-copy", "manifest-copy.new")];
 
-/// Starts a manifest with lost ranges. It is not a valid number, so version 0.2 refuses the
-/// manifest. It would otherwise serve outdated rows from those ranges.
+/// The first bytes of a manifest that has lost ranges.
+///
+/// They are not a valid encoding of a number, so version 0.2 refuses such a manifest. That is
+/// intended: version 0.2 would otherwise serve outdated rows from the lost ranges.
 const HAS_LOST_RANGES: [u8; 10] = [0xff; 10];
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
     /// The generation of the latest batch.
     pub(super) generation: Generation,
-    /// A random id for each of the latest openings of the tables, by the first generation that it
-    /// wrote. It tells a generation from the same one of another node, or of a restored disk.
+    /// A random id for each recent opening of the tables, keyed by the first generation that it
+    /// wrote.
+    ///
+    /// The id distinguishes a generation from the same generation number on another node, or on a
+    /// restored disk.
     pub(super) incarnations: BTreeMap<Generation, u64>,
     /// Newest first: the first run that has a key has its current version.
     pub(super) runs: Vec<Run>,
     pub(super) partitions: Arc<BTreeMap<Partition, PartitionState>>,
-    /// When a private key was last deleted, by its partition's prefix and its next byte. Its tombstone
-    /// cannot stay, so an incremental reader must read all rows with that prefix again.
+    /// The generation in which a private key was last deleted, keyed by the key's partition prefix
+    /// plus the next byte.
+    ///
+    /// A private key must itself be erased from the disk, so its tombstone cannot be kept. An
+    /// incremental reader must instead read all rows with that prefix again.
     pub(super) private_deletions: Arc<BTreeMap<Vec<u8>, Generation>>,
     /// A copy of the [vital](RowLayout::is_vital) rows.
     #[serde(skip)]
@@ -53,16 +63,17 @@ pub(super) struct Manifest {
     pub(super) damaged_files: Vec<Arc<SstFile>>,
 }
 
-/// Keys of which the newest versions may have been in a block that was dropped.
+/// A range of keys whose newest versions may have been in a damaged block that was dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct LostRange {
     pub(super) keys: KeyRange,
     /// Whether the rows have been compared with their summaries, and some are indeed wrong.
     pub(super) is_confirmed: bool,
-    /// The kind of run that had the block. Other rows between its keys are not affected.
+    /// The kind of run that had the block. Rows of the other kind are not affected, even if their
+    /// keys are within the range.
     pub(super) contents: RunContents,
-    /// Whether a batch may have replaced or deleted a lost row. The summary of its partition cannot
-    /// follow such a change, because the old value is unknown.
+    /// Whether a batch may have replaced or deleted a lost row. The partition's summary cannot be
+    /// updated correctly for such a change, because the old value is unknown.
     pub(super) is_changed: bool,
 }
 
@@ -85,7 +96,7 @@ pub(super) enum RunContents {
     /// All rows that are not [history](RowLayout::is_history).
     State,
     History,
-    /// Any rows: version 0.2 wrote some of them.
+    /// Rows of either kind. Such a run contains rows that version 0.2 wrote.
     #[default]
     Mixed,
 }
@@ -95,7 +106,8 @@ impl RunContents {
         self == Self::Mixed || (self == Self::History) == (layout.is_history)(key)
     }
 
-    /// Returns the keys of `partition` that such a run may have, ascending and disjoint.
+    /// Returns the key ranges of `partition` in which a run of this kind may have rows, ascending
+    /// and disjoint.
     pub(super) fn ranges_in(self, layout: &RowLayout, partition: Partition) -> Vec<KeyRange> {
         if self == Self::Mixed {
             return vec![partition.range()];
@@ -124,13 +136,14 @@ pub(super) struct Run {
     pub(super) files: Vec<RunFile>,
     /// If this run is the output of an unfinished merge: how many of the following runs are its inputs.
     pub(super) merge_inputs: usize,
-    /// If it is such an input: the key that the merge has reached. Lower keys no longer count.
+    /// If this run is an input of an unfinished merge: the key that the merge has reached. This
+    /// run's entries with lower keys are ignored.
     pub(super) start: Vec<u8>,
     #[serde(skip)]
     pub(super) contents: RunContents,
 }
 
-/// A file, and what has become of its entries since it was written.
+/// A file of a run, with statistics on how much of it has become garbage since it was written.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct RunFile {
     pub(super) sst: Arc<SstFile>,
@@ -139,12 +152,12 @@ pub(super) struct RunFile {
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Garbage {
-    /// Since when the file holds erased content, if it does.
+    /// The generation since which the file has held erased content, or `None` if it holds none.
     pub(super) erased_since: Option<Generation>,
     /// About how many of its entry bytes a rewrite would drop.
     pub(super) dead_bytes: u64,
-    /// The bytes of its tombstones that were needed when it was written. They move to `dead_bytes`
-    /// when a partition of the file gets a new tombstone horizon.
+    /// The bytes of the file's tombstones that were still needed when the file was written. They
+    /// are moved to `dead_bytes` when a partition in the file gets a new tombstone horizon.
     pub(super) tombstone_bytes: u64,
 }
 
@@ -213,11 +226,11 @@ impl Manifest {
             .take_while(|(partition, _)| partition.range().end <= range.end)
     }
 
-    /// Returns `range` without the partitions at its start that have no rows. After a shard has been
-    /// deleted, those may hold millions of tombstones.
+    /// Returns `range` without the empty partitions at its start. Skipping them matters after a
+    /// shard has been deleted, because its empty partitions may hold millions of tombstones.
     pub(super) fn skip_empty_partitions(&self, layout: &RowLayout, range: KeyRange) -> KeyRange {
         if !self.lost.is_empty() {
-            // The summary of a partition with lost rows may be wrong.
+            // Skip nothing, because the summary of a partition with lost rows may be wrong.
             return range;
         }
         let first = self
@@ -308,10 +321,11 @@ impl Manifest {
     }
 }
 
-/// The manifest on disk, and what must be put right before it is used.
+/// The manifest as loaded from disk, with flags for what must be fixed before it is used.
 pub(super) struct LoadedManifest {
     pub(super) manifest: Manifest,
-    /// If not, version 0.2 wrote it, and it lacks the vital rows.
+    /// Whether the manifest has an extension. If not, version 0.2 wrote it, and it lacks the copy
+    /// of the vital rows.
     pub(super) has_extension: bool,
     pub(super) are_copies_equal: bool,
 }

@@ -21,10 +21,11 @@ pub(super) struct FileSet {
 }
 
 impl FileSet {
-    /// Takes stock of a directory that has the files `names`.
+    /// Builds the file set of a directory that contains the files `names`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if a file of the manifest is missing, and no other node has its rows.
+    /// [`StoreError::Corrupt`] if a file that the manifest lists is missing, and the tables have no
+    /// replicas on other nodes.
     pub(super) fn new(
         storage: &Storage,
         names: &[String],
@@ -135,7 +136,8 @@ impl<'a> RunWriter<'a> {
             return Ok(());
         };
         let sst = Arc::new(sst);
-        // First, so that the remains of a failed write are removed too.
+        // Register the file before writing it, so that it is also removed if the write fails
+        // partway.
         self.file_set.files.insert(sst.id(), Arc::downgrade(&sst));
         self.file_set.next_id += 1;
         self.storage.write_file(&file_name(sst.id()), &contents)?;

@@ -1,4 +1,4 @@
-//! Range scans: a cursor in each run, and their merge.
+//! Range scans. A scan keeps a cursor in each run and merges their entries in key order.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -22,7 +22,8 @@ const DATA_DEPTH: usize = 3;
 pub(super) struct ScanSpec {
     pub(super) range: KeyRange,
     pub(super) direction: Direction,
-    /// Entries up to this generation are skipped, and blocks that have no others are not read.
+    /// Entries written at or before this generation are skipped. Blocks that contain only such
+    /// entries are not read.
     pub(super) after: Generation,
     pub(super) caching: Caching,
 }
@@ -40,7 +41,7 @@ type Files<'a> = Box<dyn DoubleEndedIterator<Item = Arc<SstFile>> + Send + 'a>;
 struct RunCursor<'a> {
     spec: ScanSpec,
     later_files: Files<'a>,
-    /// Keeps the file that is being read on disk.
+    /// The file that is being read. Holding it keeps the file from being deleted.
     file: Option<Arc<SstFile>>,
     /// The blocks from the root down, each with the positions that are still to be visited.
     path: Vec<(Arc<Block>, Range<usize>)>,
@@ -50,7 +51,7 @@ struct RunCursor<'a> {
     filter: Bytes,
 }
 
-/// Returns whether a lookup would get past `filter` for each key of `block`, and for its prefix.
+/// Returns whether `filter` matches each key of `block` and the key's prefix, as a lookup requires.
 fn is_in_filter(layout: &RowLayout, block: &Block, filter: &[u8]) -> bool {
     let passes = |key: &[u8]| KeyHash::new(key).may_be_in(filter);
     block.entries().all(|entry| passes(entry.key) && layout.prefix(entry.key).is_none_or(passes))
@@ -104,7 +105,8 @@ impl RunCursor<'_> {
             let file = self.file.as_ref().expect("a path starts in a file");
             let child = Child::decode(storage, file.id(), entry)?;
             let block = storage.block(child.block, caching)?;
-            // A long scan is also the scrub. It checks what only lookups rely on.
+            // Long, uncached scans also serve to scrub the files for damage. So verify the indexes
+            // and filters here too, although only lookups rely on them.
             if caching == Caching::Uncached {
                 if !block.matches_index(entry.key, entry.written) {
                     return Err(storage.invalid(child.block, "a block contradicts its index"));
@@ -122,7 +124,8 @@ impl RunCursor<'_> {
     fn enter(&mut self, block: Arc<Block>) {
         let KeyRange { start, end } = &self.spec.range;
         let is_data = self.path.len() + 1 == DATA_DEPTH;
-        // An index has last keys, so the first child that ends after the range may begin in it.
+        // An index entry holds the last key of its child. The first child that ends after the range
+        // may still begin inside the range, so include it.
         let end = if is_data { block.lower_bound(end) } else { block.nearest(end) + 1 };
         let positions = block.lower_bound(start)..end;
         self.path.push((block, positions));
@@ -134,7 +137,8 @@ pub(super) struct MergedScan<'a> {
     direction: Direction,
     /// Newest run first.
     cursors: Vec<RunCursor<'a>>,
-    /// The cursors that are at an entry. The one whose entry comes first is last.
+    /// The cursors that are positioned at an entry, sorted so that the cursor with the next entry
+    /// to return is at the end.
     ready: Vec<usize>,
     /// The cursors that must advance before the next entry is chosen.
     behind: Vec<usize>,

@@ -18,12 +18,14 @@ use super::storage::{Caching, Extent, FileId, Storage, file_name};
 use crate::StoreError;
 use crate::tables::{KeyRange, successor_key};
 
-/// A section ends with this many data blocks or, for small rows, filter keys. That keeps its index
-/// and its filter, which a lookup reads whole, to about 3 KiB each.
+/// A section ends once it has this many data blocks. If its rows are small, it ends earlier, at
+/// `SECTION_KEYS` filter keys.
+///
+/// A lookup reads a section's whole index and filter, and these limits keep each to about 3 KiB.
 const SECTION_BLOCKS: usize = 64;
 const SECTION_KEYS: usize = 2048;
 
-/// What the manifest says of a file. The file stays on disk while an `Arc` of this is in use.
+/// The manifest's description of a file. The file stays on disk while an `Arc` of this is in use.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SstFile {
     pub(super) first_key: Vec<u8>,
@@ -45,7 +47,7 @@ impl SstFile {
         u64::from(self.root_extent.offset) + u64::from(self.root_extent.len)
     }
 
-    /// Returns the root, which stays in memory once it has been read.
+    /// Returns the file's root index block, which stays in memory once it has been read.
     pub(super) fn root(&self, storage: &Storage) -> Result<&Arc<Block>, StoreError> {
         if let Some(root) = self.root.get() {
             return Ok(root);
@@ -62,7 +64,7 @@ impl SstFile {
         Ok(root)
     }
 
-    /// Returns the keys from its first to its last.
+    /// Returns the range from the file's first key to its last key.
     pub(super) fn key_range(&self) -> KeyRange {
         KeyRange::new(self.first_key.clone(), successor_key(&self.last_key))
     }
@@ -137,7 +139,8 @@ impl<'a> SstBuilder<'a> {
 
     pub(super) fn add(&mut self, entry: Entry<'_>, hash: KeyHash) {
         let target_bytes = self.options.target_bytes;
-        // Reading a small value must not decode a large one.
+        // A large entry starts a new block, so that reading a small value does not have to decode a
+        // large one.
         if self.block.byte_len() >= target_bytes || entry.byte_len() >= target_bytes as u64 {
             self.finish_block();
             if self.section.blocks >= SECTION_BLOCKS || self.section.hashes.len() >= SECTION_KEYS {

@@ -24,7 +24,8 @@ use crate::tables::{Partition, RowLayout, TablesOptions, VALUE_BYTES_MAX};
 
 const OPEN_FILES_MAX: usize = 512;
 
-/// A block ends soon after its first large value, so it is never this long.
+/// An upper bound for the length of a stored block. A block ends soon after its first large value,
+/// so it never reaches this.
 const EXTENT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// The size of a typical cached item, from which the cache sizes its table.
 const CACHED_ITEM_BYTES: u64 = 4 << 10;
@@ -33,9 +34,12 @@ thread_local! {
     static FILE_READS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Returns how often the calling thread has waited for a file of the default engine, because neither
-/// the block cache nor the operating system's page cache had what it needed. A thread that must not
-/// wait for the disk can compare two results, and pass the rest of its work to another thread.
+/// Returns how often the calling thread has waited for the disk to read a file of the default
+/// engine.
+///
+/// That happens when neither the block cache nor the operating system's page cache has the data. A
+/// thread that must not wait for the disk can call this before and after a read. If the number has
+/// grown, it can pass the rest of its work to another thread.
 pub fn file_reads_of_this_thread() -> u64 {
     FILE_READS.get()
 }
@@ -55,10 +59,13 @@ pub(super) struct Extent {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caching {
     Cached,
-    /// Takes a block from the cache, but adds none. For the lookups of a batch: its writers have just
-    /// read most of the rows that it replaces, and nobody will read those versions again.
+    /// Uses a block if it is cached, but does not add blocks to the cache.
+    ///
+    /// This is for looking up the rows that a batch replaces. The batch's writers have just read
+    /// most of those rows, and nobody will read the old versions again.
     IfPresent,
-    /// For long scans, which would displace useful blocks, and should notice damage on the disk.
+    /// Bypasses the cache. This is for long scans, which would otherwise evict useful blocks, and
+    /// which should notice damage on the disk.
     Uncached,
 }
 
@@ -135,7 +142,7 @@ impl Storage {
         }
     }
 
-    /// Lets the calling thread rest, if the pacer says so.
+    /// Pauses the calling thread if the pacer requires it.
     pub(super) fn pace(&self) {
         self.pacer.rest_if_due(|| self.disk.now(), |time| self.disk.sleep(time));
     }
@@ -144,8 +151,11 @@ impl Storage {
         Path::new(&self.disk.location()).join(name)
     }
 
-    /// Returns the error for bad bytes in the file `name`. An SST file is noted for salvage, and costs
-    /// at most its rows. Nothing can be read without a manifest.
+    /// Returns the error for bad bytes in the file `name`.
+    ///
+    /// Damage to an SST file loses at most that file's rows, so the file is noted for salvage and
+    /// the error is not fatal. Damage to the manifest is reported as corruption, because nothing
+    /// can be read without it.
     pub(super) fn corrupt(&self, name: &str, offset: u32, detail: impl Into<String>) -> StoreError {
         let Some(id) = parse_file_name(name) else {
             return StoreError::corrupt(self.path(name), offset.into(), detail);
@@ -176,8 +186,8 @@ impl Storage {
         StoreError::io_during(action, self.path(name), error)
     }
 
-    /// A missing or short file and an unreadable sector are corruption. A lack of file descriptors,
-    /// for example, is not.
+    /// Classifies a failed read. A missing or short file and an unreadable sector count as
+    /// corruption. Other errors, such as running out of file descriptors, do not.
     pub(super) fn read_error(&self, name: &str, offset: u32, error: &io::Error) -> StoreError {
         let is_damage = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
             || error.raw_os_error() == Some(Errno::IO.raw_os_error());
@@ -188,8 +198,11 @@ impl Storage {
         }
     }
 
-    /// Appends `plain` to `contents`, the bytes of the file `name`: encrypted, and followed by a
-    /// CRC-32C. Both cover the name and the offset, so the bytes are valid nowhere else.
+    /// Encrypts `plain` and appends it, followed by a CRC-32C, to `contents`, the bytes of the file
+    /// `name`.
+    ///
+    /// The encryption and the checksum both cover the file name and the offset, so the bytes are
+    /// not valid anywhere else.
     pub(super) fn seal(&self, name: &str, plain: &[u8], contents: &mut Vec<u8>) {
         let offset = contents.len();
         let place = place(name, offset as u32);
@@ -238,7 +251,8 @@ impl Storage {
     fn cached(&self, extent: Extent, caching: Caching) -> Option<CachedItem> {
         match caching {
             Caching::Cached => self.cache.get(&extent),
-            // Unlike `get`, this does not count as a use that would keep the item for longer.
+            // Unlike `get`, `peek` does not count as a use of the item, so it does not delay the
+            // item's eviction.
             Caching::IfPresent => self.cache.peek(&extent),
             Caching::Uncached => None,
         }

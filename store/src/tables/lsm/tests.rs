@@ -14,7 +14,8 @@ use crate::{DataCipher, MemoryDisk, NodeKey};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-/// A key is a partition, a prefix and a number. A value is content if it starts with `secret`.
+/// The layout of the test rows. A key consists of a partition, a prefix and a number. A value
+/// counts as content that must be erased if it starts with `secret`.
 const LAYOUT: RowLayout = RowLayout {
     partition_len: |_| 1,
     prefix_len: |_| Some(2),
@@ -75,7 +76,8 @@ fn apply(rows: &mut Rows, RowChange { key, value }: RowChange) {
     };
 }
 
-/// Decrypts all files, and checks that they hold no content or private key besides that of `rows`.
+/// Decrypts all files, and checks that the only erasable content and private keys in them are those
+/// of `rows`.
 fn assert_erased(tables: &LsmTables, rows: &Rows) {
     for RowChange { key, value } in checkpoint(tables).stored_versions().expect("readable") {
         if let Some(secret) = value.filter(|value| value.starts_with(b"secret")) {
@@ -88,7 +90,8 @@ fn assert_erased(tables: &LsmTables, rows: &Rows) {
     assert_eq!(sst_files.count(), tables.tree.current().files().count(), "{files:?}");
 }
 
-/// A copy that follows the tables by their changes alone, like a backup.
+/// A copy of the rows that is kept up to date only from the tables' lists of changes, as an
+/// incremental backup is.
 #[derive(Default)]
 struct Mirror {
     rows: Rows,
@@ -202,7 +205,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Long runs of puts and deletes, so that scans record gaps and later batches cut them.
+    /// Uses long stretches of puts and deletes, so that scans record gaps (ranges with only
+    /// tombstones) and later batches write into those gaps.
     #[test]
     fn scans_across_ranges_of_tombstones_match_a_model(
         steps in prop::collection::vec((0..900_u16, prop_oneof![1..4_u16, 130..600_u16], any::<bool>()), 1..14),
@@ -283,7 +287,8 @@ fn crash_at_any_operation_loses_no_batch_and_no_pending_erasure() {
                 return assert!(operations > 100, "the workload has {operations} operations");
             }
             if seed == 0 {
-                // A restart must not act on what only the page cache has.
+                // Kill and restart the process before the power loss. The restart sees unsynced
+                // data in the page cache, and must not rely on it being durable.
                 disk = disk.kill();
                 drop(open(&disk));
             }

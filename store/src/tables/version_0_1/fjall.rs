@@ -1,9 +1,10 @@
-//! Reads the files of the default engine of 0.1: two trees of fjall's `lsm-tree` crate.
+//! Reads the files of the default engine of version 0.1: two trees of fjall's `lsm-tree` crate.
 //!
-//! The first has all keys. The value of a message or of its deduplication row is a pointer there:
-//! the number of a *pack* in 5 bytes, and a position in it. The second tree has the packs by number.
-//! A pack is 8 bytes that are not needed here, and a list of rows in postcard, compressed with zstd.
-//! All values but the pointers are encrypted, with their key as associated data.
+//! The first tree has all keys. For a message or its deduplication row, the value in that tree is a
+//! pointer: the number of a *pack* in 5 bytes, and a position within the pack. The second tree has
+//! the packs by number. A pack consists of 8 bytes that are not needed here, followed by a list of
+//! rows in postcard, compressed with zstd. All values except the pointers are encrypted, with their
+//! key as associated data.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -47,7 +48,8 @@ pub(super) fn open_tree(path: &Path) -> lsm_tree::Result<AnyTree> {
 struct FjallRows {
     rows: Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>,
     packs: AnyTree,
-    /// Each batch of 0.1 filled its packs in key order, so a scan uses one pack of each at a time.
+    /// A cache of decoded packs. Each batch of version 0.1 filled its packs in key order, so a scan
+    /// needs only one pack of each batch at a time.
     decoded_packs: Cache<u64, Bytes, ByLength>,
     decompressor: Decompressor<'static>,
     cipher: Option<Arc<DataCipher>>,
@@ -122,8 +124,10 @@ impl FjallRows {
     }
 }
 
-/// Checks the manifest of the tree in `path` against its checksum, which the library writes but never
-/// reads. It would accept a wrong sequence number, and delete the files that are no longer listed.
+/// Checks the manifest of the tree in `path` against its checksum.
+///
+/// The `lsm-tree` library writes this checksum but never verifies it. Given a damaged manifest, the
+/// library would accept a wrong sequence number, and delete the files that are no longer listed.
 fn verify_manifest(path: &Path) -> io::Result<()> {
     let damaged = |detail: &'static str| io::Error::new(ErrorKind::InvalidData, detail);
     let read = |name: &str| match std::fs::read(path.join(name)) {

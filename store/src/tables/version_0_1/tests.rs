@@ -1,4 +1,5 @@
-//! Tests of the order of the steps. The frozen archive in `cli/tests` has real data of 0.1.
+//! Tests the order of the migration's steps. Real data of version 0.1 is in the frozen archive in
+//! `cli/tests`.
 
 use std::cell::Cell;
 
@@ -47,7 +48,7 @@ fn open_and_read(
     open_tables(engine, path, &options)?.scan(KeyRange::all(), Direction::Ascending, usize::MAX)
 }
 
-/// Changes each row, or the end, on its way.
+/// A view that passes each result of another view, including the final `None`, through a function.
 struct Mapped(Box<dyn RowView>, fn(NextRow) -> NextRow);
 type NextRow = Result<Option<Row>, StoreError>;
 
@@ -72,11 +73,13 @@ fn interrupted_migration_starts_again_and_converts_once() {
             ROWS_LEFT.set(rows_left);
             assert_eq!(open_and_read(dir.path(), engine, stop_midway), Err(StoreError::Closed));
         }
-        // A killed process would also leave part of its copy.
+        // A process that is killed during the migration would also leave a partial copy behind, so
+        // create one.
         std::fs::create_dir_all(dir.path().join("rows")).expect("created");
         std::fs::write(dir.path().join("rows/manifest"), "torn").expect("written");
         assert_eq!(open_and_read(dir.path(), engine, |rows| rows), Ok(rows()));
-        // As if the process had died after replacing the marker.
+        // Put the old files back, as if the process had died after replacing the marker but before
+        // removing them.
         write_old_files(dir.path(), engine);
         assert_eq!(open_and_read(dir.path(), engine, stop_midway), Ok(rows()));
         assert!(

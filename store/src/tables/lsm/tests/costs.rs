@@ -1,4 +1,5 @@
-//! Counts the bytes that each job moves, with little history and with nine times as much.
+//! Tests the I/O cost of the engine's operations. It counts the bytes that each one reads and
+//! writes, first with little history and then with nine times as much.
 
 use std::ops::Range;
 
@@ -23,7 +24,8 @@ fn messages(conversations: Range<u16>, seq: u8) -> Batch {
     batch
 }
 
-/// Conversations that were written slowly: no batch had two messages of one.
+/// Tables with conversations that were written slowly, so that no batch had two messages of the
+/// same conversation.
 struct History {
     disk: MemoryDisk,
     options: TablesOptions,
@@ -145,7 +147,8 @@ fn erasing_a_row_of_state_rewrites_no_history() {
     let rename = |tables: &LsmTables, name: &str| {
         let mut batch = Batch::new();
         batch.put(vec![1, 1, 0], format!("secret {name}"));
-        // These rows come before and after the name, and make its run due for a merge.
+        // Add rows whose keys sort before and after the name's key. They also make the run that
+        // holds the name due for a merge.
         (0..150).for_each(|number| batch.put(vec![number % 3, 0, number], format!("{name} wrote")));
         tables.write(batch).expect("written");
         while merge_step(tables).expect("merged") {}

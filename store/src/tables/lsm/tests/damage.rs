@@ -19,7 +19,8 @@ fn filled_disk(options: &TablesOptions) -> MemoryDisk {
     disk
 }
 
-/// Reads every key that was ever written. Each read must be right, or fail within `lost`.
+/// Reads every key that was ever written. Each read must return the right value, or may fail if the
+/// key is in `lost`.
 fn assert_right_or_lost(tables: &LsmTables, rows: &Rows, lost: &[KeyRange]) {
     for RowChange { key, .. } in (0..=BATCHES).flat_map(|number| numbered_batch(number).changes) {
         match tables.get(&key) {
@@ -50,7 +51,8 @@ fn assert_repairable(disk: &MemoryDisk, options: &TablesOptions) {
     let lost = scrub(&tables).expect("salvaged");
     assert!(lost.iter().all(|range| !(LAYOUT.is_vital)(&range.start)), "{lost:?}");
     assert_right_or_lost(&tables, &rows, &lost);
-    // Merges, erasure and a restart must not make a row from before the lost block readable.
+    // An older version of a row that the lost block had replaced must not become readable through
+    // merges, erasure or a restart.
     while merge_step(&tables).expect("merged") {}
     tables.compact().expect("compacted");
     let tables = try_open(&disk.power_loss(1), options).expect("intact");
@@ -71,7 +73,8 @@ fn any_flipped_bit_and_any_short_or_missing_file_costs_only_a_range() {
     for name in intact.list().expect("readable") {
         let contents = intact.contents(&name).expect("listed");
         assert!(!contents.windows(6).any(|bytes| bytes == b"secret"), "{name} is encrypted");
-        // Every block, filter and index is longer than this step.
+        // Flip a bit every `step` bytes. Every block, filter and index is longer than that, so each
+        // one is hit.
         let step = if parse_file_name(&name).is_some() { 29 } else { 499 };
         for offset in (0..contents.len() as u64).step_by(step) {
             let disk = intact.copy();
@@ -191,7 +194,8 @@ fn version_0_2_reads_the_manifest_unless_a_range_is_lost() {
     assert!(as_0_2().is_err());
 }
 
-/// Tables whose only file of history is damaged. It had two rows, with a row of state between them.
+/// Returns tables whose only history file is damaged. The file had two rows, and the key of a state
+/// row lies between them.
 fn tables_with_lost_history() -> LsmTables {
     let disk = new_disk();
     let mut batch = Batch::new();
