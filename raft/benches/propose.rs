@@ -23,7 +23,8 @@ use tokio::time::Instant;
 /// The size of a short message including its frame.
 const COMMAND_BYTES: usize = 512;
 
-/// Large, so that there are few segments: the simulated disk gets slower with the number of files.
+/// The size of a journal segment. It is large so that there are few segments, because the simulated
+/// disk gets slower as the number of files grows.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
 fn main() {
@@ -86,7 +87,8 @@ async fn closed_loop(group: Group, stop: Arc<AtomicBool>, committed: Arc<AtomicU
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
         if group.propose(command.clone()).await.is_err() {
-            // The host is overloaded; this shows in the reported rate.
+            // A proposal fails if the benchmark machine is overloaded. The failure is not counted,
+            // so it lowers the reported rate.
             tokio::time::sleep(Duration::from_millis(1)).await;
             continue;
         }

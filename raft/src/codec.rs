@@ -33,8 +33,8 @@ pub(crate) use chunk::{
 };
 pub(crate) use record::{decode_record, encode_record, estimated_record_bytes};
 
-/// Larger terms and indexes are rejected. At a million per second, reaching this takes 146,000
-/// years.
+/// The highest term or index that the decoders accept. At a million increments per second, reaching
+/// it takes 146,000 years.
 const TERM_OR_INDEX_MAX: u64 = 1 << 62;
 /// A membership has one voter set, or two during joint consensus.
 const VOTER_SETS_MAX: usize = 2;
@@ -67,7 +67,8 @@ pub(crate) enum RpcResponse {
     /// The transfer request was received.
     TransferLeader,
     ReadIndex(Position),
-    /// The snapshot will follow on the bulk lane.
+    /// The request for a snapshot was accepted. The snapshot will follow on the stream for bulk
+    /// transfers.
     FetchState,
     CompareRanges(wire::DifferingRanges),
     /// The group does not run on this node or cannot serve the request. Holds a stable error code.
@@ -132,7 +133,8 @@ pub(crate) fn encode_response(rpc: &RpcResponse) -> Bytes {
                 Ok(matching) => Append::Accepted(wire::Accepted {
                     matching: matching.as_ref().map(position_to_wire),
                 }),
-                // Without the hint, the leader finds the matching entry by bisection.
+                // openraft's hint about where the logs match is not sent. Without it, the leader
+                // finds the matching entry by bisection.
                 Err(AppendError::Conflict { log_id, hint: _ }) => {
                     Append::Conflict(position_to_wire(log_id))
                 }
@@ -236,7 +238,7 @@ pub(crate) fn decode_snapshot_header(bytes: Bytes) -> Result<SnapshotHeader, Err
         header.membership_log_id.ok_or_else(|| malformed(WHAT, "no membership position"))?;
     let membership_log_id = position_from_wire(membership_log_id)?;
     let vote = vote_from_wire(header.vote)?;
-    // openraft would panic on any of these.
+    // Reject these inconsistencies here, because openraft would panic on any of them.
     if !vote.committed || last.leader_id > vote.leader_id || membership_log_id > last {
         return Err(malformed(WHAT, "uncommitted vote, or log ids out of order"));
     }

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use crate::{Error, FatalError, NodeId};
 
-/// Maximum entries per `AppendEntries` request. The log store's read limit bounds their bytes.
+/// Maximum entries per `AppendEntries` request. Their total size is bounded by the log store's read
+/// limit.
 const REPLICATED_ENTRIES_MAX: u64 = 512;
-/// Capacity of openraft's channels for one group. They hold a few proposals and reads and the RPCs of other
-/// replicas. Far more than that, because a proposal that had to wait for capacity could be overtaken.
+/// Capacity of openraft's channels for one group.
+///
+/// The channels normally hold only a few proposals and reads, and the RPCs of other replicas. The
+/// capacity is far larger so that they do not fill up: a proposal that had to wait for space could
+/// be overtaken by a later one.
 const ENGINE_CHANNEL_CAPACITY: u64 = 8192;
 
 /// Selects the threads on which a node's groups run.
@@ -15,8 +19,10 @@ const ENGINE_CHANNEL_CAPACITY: u64 = 8192;
 pub enum ThreadingMode {
     /// Groups are pinned to this many single-threaded runtimes, each on its own OS thread.
     Dedicated(usize),
-    /// Groups share the single-threaded runtime that calls [`crate::Raft::open`] with its other
-    /// tasks. A command then needs no cross-thread wakeup, which is the dominant cost at low
+    /// Groups run on the single-threaded runtime that calls [`crate::Raft::open`], together with
+    /// that runtime's other tasks.
+    ///
+    /// A command then needs no cross-thread wakeup. Such wakeups are the dominant cost at low
     /// concurrency.
     Shared,
     /// Like `Shared`, but deterministic: no work is moved to other threads.
@@ -41,11 +47,11 @@ pub struct Config {
     pub propose_commands_max: usize,
     /// Maximum bytes of commands queued or in flight per group. A single command must fit.
     pub propose_bytes_max: usize,
-    /// Maximum commands per log entry. In measurements, 128 limited the throughput of a hot group
-    /// and 512 did not.
+    /// Maximum commands per log entry. In measurements, a limit of 128 held back the throughput of
+    /// a busy group, and a limit of 512 did not.
     pub entry_commands_max: usize,
-    /// Maximum bytes of commands per log entry. Larger entries delay other users of the disk and
-    /// the lane.
+    /// Maximum bytes of commands per log entry. Larger entries would delay other work that shares
+    /// the disk and the network stream for Raft traffic.
     pub entry_bytes_max: usize,
     /// If the entry in flight does not commit within this time, the leader rejects further
     /// commands.
@@ -54,8 +60,8 @@ pub struct Config {
     pub snapshot_bytes: u64,
     /// A group takes a snapshot once this many entries were applied since its last one.
     pub snapshot_entries: u64,
-    /// How many entries covered by a snapshot stay in the log, so that a node that was briefly
-    /// offline can catch up without a snapshot.
+    /// How many entries stay in the log although a snapshot covers them. A node that was briefly
+    /// offline can then catch up from the log instead of needing a snapshot.
     pub retain_entries: u64,
     /// Maximum bytes of such retained entries. The tighter of the two limits applies.
     pub retain_bytes: u64,
@@ -124,7 +130,8 @@ impl Config {
         let config = openraft::Config {
             cluster_name: format!("node-{}", self.node),
             heartbeat_interval: ms(self.heartbeat_interval),
-            // Under load, appends double as heartbeats.
+            // Under load, `AppendEntries` requests also serve as heartbeats, so separate heartbeats
+            // can be skipped.
             heartbeat_min_interval: Some(ms(self.heartbeat_interval) / 2),
             election_timeout_min: ms(self.election_timeout_min),
             election_timeout_max: ms(self.election_timeout_max),
@@ -132,7 +139,9 @@ impl Config {
             // replica would ever be elected.
             quorum_loss_probe_interval: Some(2 * ms(self.election_timeout_max)),
             enable_pre_vote: Some(true),
-            // The commit index is persisted lazily, so a restarted leader must win a new election.
+            // The commit index is persisted lazily, so it may be out of date after a restart. A
+            // restarted leader therefore does not resume its leadership, and must win a new
+            // election.
             enable_leader_restore: Some(false),
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -11,8 +11,8 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 
-/// Polls `future` once and returns a future for its output. It makes no further progress until that
-/// is awaited.
+/// Polls `future` once and returns a future for its output. `future` makes no further progress
+/// until the returned future is awaited.
 pub(crate) fn start<F>(future: F) -> BoxFuture<'static, F::Output>
 where
     F: Future + Send + 'static,

@@ -5,8 +5,8 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use crate::NodeId;
 
-/// An unrecoverable error that stops the group and the process, unless it [is
-/// damage](Self::is_damage).
+/// An unrecoverable error that stops the group and the process. The exception is an error that
+/// [reports damaged rows](Self::is_damage).
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct FatalError {
@@ -27,8 +27,9 @@ impl FatalError {
         Self::new(format!("panic: {}", text.unwrap_or("no message")))
     }
 
-    /// Returns whether it came from [`store::StoreError::Damaged`]: some rows cannot be read until
-    /// they are repaired. A state machine that returns such an error remains usable.
+    /// Returns whether the error came from [`store::StoreError::Damaged`], which means that some
+    /// rows cannot be read until they are repaired. A state machine that returns such an error
+    /// remains usable.
     pub fn is_damage(&self) -> bool {
         self.is_damage
     }
@@ -67,7 +68,7 @@ pub enum Retry {
     After(Duration),
 }
 
-/// Why a proposed command has no outcome.
+/// Why a proposal failed without returning the command's outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This replica is not the leader. Nothing was written.

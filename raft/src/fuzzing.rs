@@ -6,8 +6,8 @@ use bytes::Bytes;
 use crate::codec;
 use store::LogRecord;
 
-/// If `bytes` decode, asserts that the value's encoding decodes and encodes to the same bytes
-/// again.
+/// Decodes `bytes` and, if that succeeds, encodes the value. Asserts that decoding and encoding
+/// this result once more gives the same bytes.
 fn assert_round_trip<T>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> Option<T>,

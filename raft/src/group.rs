@@ -40,10 +40,11 @@ pub struct GroupStatus {
     pub learners: BTreeSet<NodeId>,
     /// Whether a joint consensus change of the voters is in progress.
     pub in_joint_consensus: bool,
-    /// Whether this replica has had unapplied entries for three seconds, and has applied none.
+    /// Whether this replica has had entries to apply for three seconds, and has applied none in
+    /// that time.
     pub is_stalled: bool,
-    /// The voters that have lacked entries for three seconds, and have stored none. Empty unless
-    /// this replica is the leader.
+    /// The voters that have been missing entries for three seconds, and have stored none in that
+    /// time. Empty unless this replica is the leader.
     pub stalled_voters: BTreeSet<NodeId>,
 }
 
@@ -83,9 +84,11 @@ impl Group {
         self.0.id
     }
 
-    /// Enqueues a command without waiting. Commands are proposed in the order of the calls. If the
-    /// queue is idle, the command is proposed as soon as the group's thread runs, together with all
-    /// that were submitted by then, unless it is [deferrable](crate::StateMachine::is_deferrable).
+    /// Enqueues a command without waiting. Commands are proposed in the order of the calls.
+    ///
+    /// If the queue is idle, the command is proposed as soon as the group's thread runs, together
+    /// with all commands submitted by then. A [deferrable](crate::StateMachine::is_deferrable)
+    /// command may wait longer.
     ///
     /// # Errors
     /// If this replica is not the leader, the queue is full, disk space is low, no quorum is alive,
@@ -114,8 +117,9 @@ impl Group {
         self.catch_up_with(Moment::now()).await
     }
 
-    /// Like [`Self::ensure_linearizable`], for everything that was committed before `since`. A round
-    /// that has started after that counts, whether it is running or done.
+    /// Like [`Self::ensure_linearizable`], but waits only for what was committed before `since`.
+    /// Any ReadIndex round that started after `since` is sufficient, whether it is still running or
+    /// already done.
     ///
     /// # Errors
     /// As [`Self::ensure_linearizable`].
@@ -123,7 +127,8 @@ impl Group {
         self.0.catch_up_with(since).await
     }
 
-    /// Starts the round that [`Self::catch_up_with`] would wait for.
+    /// Starts the ReadIndex round that [`Self::catch_up_with`] would wait for, without waiting for
+    /// it.
     pub fn start_catching_up_with(&self, since: Moment) {
         self.0.request_round(since);
     }
@@ -163,21 +168,26 @@ impl Group {
         }
     }
 
-    /// Converts an error of the state machine, which fails all calls once the group is stopped.
+    /// Converts an error of the state machine. Once the group is stopped, the state machine fails
+    /// every call, so the error then only means that the group has stopped.
     fn stopped_or(&self, fatal: FatalError) -> Error {
         if self.0.log.is_closed() { Error::Stopped } else { fatal.into() }
     }
 
-    /// Proves that `node` is not a member. After a linearizable read, returns the applied position
-    /// if the membership there is not joint and has `node` neither as a voter nor as a learner.
-    /// Returns `None` otherwise, and if the read fails.
+    /// Returns a log position at which `node` is neither a voter nor a learner. The position proves
+    /// that `node` is not a member.
+    ///
+    /// This performs a linearizable read and checks the membership at the applied position. Returns
+    /// `None` if that membership is joint or contains `node`, or if the read fails.
     pub async fn removal_position(&self, node: NodeId) -> Option<Position> {
         self.0.removal_position(node).await
     }
 
-    /// Returns when the entry that this replica applied at `applied_us` became durable in the local
-    /// log. Both times are in microseconds since the Unix epoch. For a batch, the last entry
-    /// counts. Returns `None` if the entry is not durable yet or is too old to be tracked.
+    /// Finds the entry that this replica applied at `applied_us`, and returns when that entry
+    /// became durable in the local log. Both times are in microseconds since the Unix epoch.
+    ///
+    /// If a batch of entries was applied, its last entry is used. Returns `None` if the entry is
+    /// not durable yet or is too old to be tracked.
     pub fn persisted_at(&self, applied_us: u64) -> Option<u64> {
         self.0.log.times.persisted_at(applied_us)
     }
@@ -194,8 +204,8 @@ impl Group {
         (status.leader, status.term)
     }
 
-    /// Subscribes to the status. Leadership changes are published immediately, indexes within 100
-    /// ms.
+    /// Subscribes to the group's status. Leadership changes are published immediately, and changes
+    /// of the log indexes within 100 ms.
     pub fn watch(&self) -> watch::Receiver<GroupStatus> {
         self.0.status.subscribe()
     }
@@ -235,12 +245,15 @@ impl Group {
         *self.0.diverged.lock() = replicas;
     }
 
-    /// Makes this replica's rows equal to those of another, while the node keeps running. It serves
-    /// both a replica with damaged rows and one that has diverged. The replica keeps voting and
-    /// storing entries meanwhile, but applies none, and hands over its leadership.
+    /// Repairs this replica by making its rows equal to those of another replica, while the node
+    /// keeps running. This works both for a replica with damaged rows and for one that has
+    /// diverged.
     ///
-    /// Rows that the other replica cannot read either stay as they are. A further call asks another
-    /// replica first.
+    /// During the repair, the replica hands over its leadership. It keeps voting and storing
+    /// entries, but applies none.
+    ///
+    /// Rows that the other replica cannot read either are left unchanged. The next call then asks a
+    /// different replica first.
     ///
     /// # Errors
     /// If no other replica that is not [diverged](Self::set_diverged) can supply the rows. The

@@ -14,15 +14,16 @@
 //! 4. After the commit, `apply_batch` in `storage/apply.rs` hands it to the state machine, and the
 //!    outcome returns to the proposer.
 //!
-//! A read needs no entry. `catch_up_with` in `proposal/read_index.rs` waits until the replica
-//! has applied everything that was committed before the call.
+//! A read needs no log entry, because it uses Raft's ReadIndex. `catch_up_with` in
+//! `proposal/read_index.rs` waits until the replica has applied everything that was committed
+//! before the call.
 //!
 //! Guarantees:
 //! * An outcome is returned only after its entry is committed by a quorum and applied locally.
-//! * An error that says "not written" is final. A command that may still be committed fails with
-//!   [`ProposeError::Unknown`].
-//! * The log is purged only up to what the state machine has made durable, or discarded after
-//!   this node was removed from the group.
+//! * If an error says that a command was not written, that command will never be committed. If the
+//!   command may still be committed, the error is [`ProposeError::Unknown`] instead.
+//! * The log is purged only up to the last entry whose effects the state machine has made durable.
+//!   The exception is a group from which this node was removed: its log is discarded.
 //! * No openraft type leaves this crate. The disk and wire formats are our own.
 //!
 //! The crate opens no sockets or files, does not read the system clock and does not interpret

@@ -1,8 +1,9 @@
 //! The periodic maintenance task for all groups of a node.
 //!
-//! It enforces proposal timeouts, starts elections in leaderless groups, transfers leadership back
-//! to preferred leaders and away from this node while it is unhealthy, and triggers snapshots and
-//! log purges. Urgent work is event-driven and does not wait for this task.
+//! The task enforces proposal timeouts, starts elections in leaderless groups, and triggers
+//! snapshots and log purges. It also transfers leadership: back to preferred leaders, and away from
+//! this node while the node is unhealthy. Urgent work is event-driven and does not wait for this
+//! task.
 
 use std::{
     collections::BTreeMap,
@@ -19,16 +20,19 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::{GroupId, NodeHealth, replica::Replica};
 
-/// How often all groups are checked. Short enough to go unnoticed by users, and cheap.
+/// How often all groups are checked. The interval is short enough that users do not notice the
+/// delay, and the checks are cheap.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum leadership transfers that an unhealthy node starts per tick.
 const TRANSFERS_PER_TICK_MAX: usize = 4;
 /// Snapshots and purges are considered once per this many ticks.
 const COMPACTION_TICKS: u64 = 10;
-/// When one group is due for a snapshot, so is every group that has reached its threshold divided
-/// by this. The groups share the tables, so one flush serves them all.
+/// When one group is due for a snapshot, the other groups take one early if they have reached their
+/// own threshold divided by this number.
+///
+/// The groups share the tables, so one flush serves all their snapshots.
 const EARLY_SNAPSHOT_DIVISOR: u64 = 4;
-/// The minimum number of entries that is worth a purge.
+/// The log is purged only if at least this many entries can be removed.
 const PURGE_ENTRIES_MIN: u64 = 64;
 
 /// This node's current health flags, shared by all groups.
@@ -124,8 +128,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Transfers one group back to its preferred leader. At most one per tick, so that a returning node
-/// is not flooded.
+/// Transfers the leadership of one group back to its preferred leader. Only one group moves per
+/// tick, so that a node that has just come back is not flooded.
 fn transfer_to_preferred(replicas: &[Arc<Replica>], now: Instant) {
     let mut due = replicas
         .iter()
@@ -168,13 +172,14 @@ fn take_snapshots(replicas: &[Arc<Replica>]) {
         let engine = replica.engine.clone();
         let gate = replica.gate.clone();
         replica.runtime.spawn(async move {
-            // `watch_engine` reports it if openraft has stopped.
+            // The only error is that openraft has stopped, and `watch_engine` reports that.
             let _ = gate.call(engine.trigger().snapshot()).await;
         });
     }
 }
 
-/// Returns whether the group has reached a snapshot threshold divided by `divisor`.
+/// Returns whether the entries or the bytes since the group's last snapshot have reached their
+/// configured threshold divided by `divisor`.
 fn is_snapshot_due(replica: &Replica, divisor: u64) -> bool {
     let snapshot = replica.engine.metrics().borrow_watched().snapshot.map_or(0, |at| at.index);
     let entries = replica.state_machine.applied_index().unwrap_or(0).saturating_sub(snapshot);
@@ -184,8 +189,10 @@ fn is_snapshot_due(replica: &Replica, divisor: u64) -> bool {
             || bytes >= replica.config.snapshot_bytes / divisor)
 }
 
-/// Purges entries that the snapshot covers, but retains a tail for replicas that were briefly
-/// offline, and what a replica needs after the snapshot that it is receiving.
+/// Purges the entries that the snapshot covers.
+///
+/// It retains a tail of the log for replicas that were briefly offline. If a replica is receiving a
+/// snapshot, it also retains the entries which that replica will need afterwards.
 fn purge_log(replica: &Arc<Replica>) {
     let (snapshot, purged) = {
         let metrics = replica.engine.metrics();
@@ -205,7 +212,7 @@ fn purge_log(replica: &Arc<Replica>) {
     let gate = replica.gate.clone();
     let up_to = retain_from - 1;
     replica.runtime.spawn(async move {
-        // `watch_engine` reports it if openraft has stopped.
+        // The only error is that openraft has stopped, and `watch_engine` reports that.
         let _ = gate.call(engine.trigger().purge_log(up_to)).await;
     });
 }

@@ -1,4 +1,5 @@
-//! Who votes and who leads: bootstrap, membership changes, failover and leader transfer.
+//! Manages which nodes are a group's voters and its leader: bootstrap, membership changes, failover
+//! and leader transfer.
 
 pub(crate) mod bootstrap;
 pub(crate) mod leadership;

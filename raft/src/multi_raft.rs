@@ -70,9 +70,11 @@ impl Drop for RaftInner {
 }
 
 impl Raft {
-    /// Creates the instance and starts its threads, but no groups. Without dedicated threads, it
-    /// must be called on the runtime that will run the groups. Installs the journal's fatal error
-    /// hook.
+    /// Creates the instance and starts its threads, but does not start any group. Also installs the
+    /// journal's fatal error hook.
+    ///
+    /// If the configuration has no dedicated threads, call this on the runtime that will run the
+    /// groups.
     ///
     /// # Errors
     /// If a thread cannot be started or the settings are inconsistent.
@@ -123,8 +125,10 @@ impl Raft {
         self.inner.known_nodes.lock().extend(nodes);
     }
 
-    /// From now on, sends a replica only the key ranges of a snapshot that it lacks. Call it once
-    /// every node understands that, and none can go back to a version that does not.
+    /// Enables partial snapshots: from now on, a replica is sent only the key ranges that it lacks.
+    ///
+    /// Call this only when every node supports partial snapshots, and no node can be downgraded to
+    /// a version that does not.
     pub fn enable_partial_snapshots(&self) {
         self.inner.sends_partial_snapshots.store(true, Ordering::Release);
     }
@@ -135,10 +139,13 @@ impl Raft {
         self.inner.entry_level.fetch_max(level, Ordering::AcqRel);
     }
 
-    /// Starts this node's replica of a group. `mode` only applies if the log is empty. `preferred`
-    /// should be the leader whenever it is alive, and campaigns as soon as it starts. If the state
-    /// machine has lost its state and the log cannot restore it, this waits for a snapshot from
-    /// another node.
+    /// Starts this node's replica of a group. `mode` only applies if the log is empty.
+    ///
+    /// `preferred` is the node that should lead the group whenever it is alive. That node campaigns
+    /// as soon as its replica starts.
+    ///
+    /// If the state machine has lost its state and the log cannot restore it, this call waits for a
+    /// snapshot from another node.
     ///
     /// # Errors
     /// If the group is already running, or the log and the state machine are unreadable or
@@ -168,8 +175,9 @@ impl Raft {
     /// no longer called, and RPCs are answered as for an unknown group. The group may be started
     /// again.
     ///
-    /// A [`Raft::start`] that is waiting for a snapshot fails with [`Error::Stopped`] instead, unless
-    /// a transfer in progress succeeds. Otherwise this does nothing if the group is not running.
+    /// A group may not be running yet because [`Raft::start`] is waiting for a snapshot. That
+    /// `start` call then fails with [`Error::Stopped`], unless a snapshot transfer is already in
+    /// progress and succeeds. In any other case, stopping a group that is not running does nothing.
     pub async fn stop_group(&self, group: GroupId) {
         self.inner.rebuilding.lock().remove(&group);
         let replica = self.inner.groups.write().remove(&group);
@@ -237,8 +245,8 @@ impl Raft {
             Ok((group, rpc)) => match self.group(group) {
                 Some(Group(replica)) => {
                     match inbound::rejection_code(&replica, &self.inner.journal, &rpc) {
-                        // The leader retries with backoff. Appending to a full disk would fail,
-                        // which is fatal.
+                        // Appending to a full disk would fail, and such a failure is fatal. Reject
+                        // the request instead; the leader retries it with backoff.
                         Some(code) => inbound::reject(code),
                         None => replica.handle_request(from, rpc),
                     }
@@ -300,10 +308,12 @@ impl Raft {
         }
     }
 
-    /// Running groups in which this node may have lost acknowledged entries, because the journal's
-    /// last batch was damaged. Each maps to the voters whose answers this node needs before it
-    /// votes again; an answer from the leader also suffices. The set is empty if the node only has
-    /// to catch up.
+    /// Returns the running groups in which this node may have lost acknowledged entries, because
+    /// the journal's last batch was damaged.
+    ///
+    /// Each group maps to the voters from which this node still needs an answer before it may vote
+    /// again. An answer from the leader is enough by itself. The set is empty if the node needs no
+    /// more answers and only has to catch up.
     pub fn suspect_groups(&self) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
         let groups = self.inner.groups.read();
         let suspects = groups.values().filter(|replica| replica.suspect_log.is_active());
@@ -327,17 +337,17 @@ impl Raft {
         self.inner.journal.scrub(after)
     }
 
-    /// Retires a damaged journal segment, without help from other nodes and without losing anything
-    /// that was acknowledged.
+    /// Takes a damaged journal segment out of use, without help from other nodes and without losing
+    /// anything that was acknowledged.
     ///
-    /// Each group flushes its state machine and purges the applied entries; its vote and further
-    /// entries go to a later segment. Entries that are not applied yet may keep the segment in use,
-    /// in which case the caller should retry later.
+    /// Each group flushes its state machine and purges its applied entries. The group's vote and
+    /// its further entries are written to a later segment. Entries that are not applied yet may
+    /// keep the damaged segment in use, in which case the caller should retry later.
     pub async fn retire_segment(&self, number: u32) {
         self.inner.journal.quarantine_segment(number);
         let replicas: Vec<_> = self.inner.groups.read().values().cloned().collect();
         for replica in replicas {
-            // `watch_engine` reports it if openraft has stopped.
+            // The only error is that openraft has stopped, and `watch_engine` reports that.
             let _ = replica.runtime.clone().spawn(replica.snapshot_and_purge(u64::MAX)).await;
         }
     }
@@ -350,8 +360,10 @@ impl Raft {
     }
 
     /// Snapshots each group and requests a purge of its log up to the index in `ends`, regardless
-    /// of `retain_entries`. Entries stay if they are not applied yet, or if a replica needs them
-    /// after its snapshot; call it again for those.
+    /// of `retain_entries`.
+    ///
+    /// Entries stay if they are not applied yet, or if a replica that is receiving a snapshot will
+    /// need them afterwards. Call this again later to purge those.
     pub async fn purge_logs(&self, ends: &BTreeMap<GroupId, u64>) {
         let replicas: Vec<_> = self.inner.groups.read().values().cloned().collect();
         for replica in replicas {
@@ -359,7 +371,7 @@ impl Raft {
             let end = end.min(replica.first_held_index().saturating_sub(1));
             let purged = self.inner.journal.group(replica.id.0).state().purged;
             if purged.is_none_or(|purged| purged.index < end) {
-                // `watch_engine` reports it if openraft has stopped.
+                // The only error is that openraft has stopped, and `watch_engine` reports that.
                 let _ = replica.runtime.clone().spawn(replica.snapshot_and_purge(end)).await;
             }
         }

@@ -24,13 +24,14 @@ pub struct NodeHealth {
     /// Less than half of the disk reserve is free. The node accepts no commands, even as a
     /// follower, and falls behind until space is freed.
     pub critical_disk: bool,
-    /// The node lacks entries of one group and stores none. Known only to the group's leader.
+    /// The node is missing entries of one group and makes no progress in storing them. Only the
+    /// group's leader knows this.
     pub stalled: bool,
     /// The node's state of one group differs from that of the majority, or is being repaired. Not
     /// reported by the node itself, but set per group with [`crate::Group::set_diverged`].
     pub diverged: bool,
-    /// The node reaches fewer nodes than one of its peers does. The clients of the nodes that it
-    /// cannot reach could not use a group that it leads.
+    /// The node can reach fewer nodes than one of its peers can. If it led a group, clients
+    /// connected to the nodes that it cannot reach could not use that group.
     pub partitioned: bool,
     /// The node is low on disk space.
     pub low_disk: bool,
@@ -72,8 +73,8 @@ pub trait Network: Send + Sync + 'static {
     /// Returns whether the node-level failure detector considers `node` alive.
     fn is_alive(&self, node: NodeId) -> bool;
 
-    /// Returns whether a request can be sent to `node` now. A restarted node is seen alive shortly
-    /// before that is possible.
+    /// Returns whether a request can be sent to `node` now. After a node restarts, the failure
+    /// detector reports it as alive shortly before requests can be sent to it.
     fn is_connected(&self, node: NodeId) -> bool {
         self.is_alive(node)
     }

@@ -1,35 +1,53 @@
 //! Decides whether a request may start before the previous one is answered (decision 0097).
 //!
-//! A round costs the same CPU whatever it carries. So while rounds are short, one runs at a time, and
-//! what arrives meanwhile shares the next. If even the fastest recent round was long, rounds wait for
-//! the network or a disk. They then overlap, within a window of bytes that follows the queueing delay.
+//! A round (a request and its response) costs the same CPU time no matter how much it carries. So
+//! while round trips are short, only one round runs at a time, and the work that arrives meanwhile
+//! is batched into the next one.
+//!
+//! If even the fastest recent round trip was long, the time is spent waiting for the network or a
+//! disk. Rounds then overlap. The bytes in flight are limited by a window, which grows and shrinks
+//! according to the measured queueing delay.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The most requests in flight. They start this many times per round trip at most.
+/// The maximum number of requests in flight. It is also the maximum number of requests that start
+/// during one round trip.
 pub(crate) const DEPTH: u32 = 16;
-/// Requests overlap if the fastest recent one took this long. A busy machine has faster ones.
+/// Requests overlap only if even the fastest recent round trip took at least this long. On a
+/// machine that is merely busy, some round trips are faster than this.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(10);
-/// A short round trip is forgotten slowly: it grows by the time since, divided by this.
+/// Controls how fast an old measurement of the fastest round trip is forgotten while round trips
+/// are short.
+///
+/// The estimate of the fastest round trip grows by the elapsed time divided by this number. The
+/// number is large, so a short round trip is forgotten slowly.
 const SHORT_AGING_DIVISOR: u32 = 1000;
-/// A long one is forgotten within seconds, so that a longer path is not taken for a queue.
+/// Like `SHORT_AGING_DIVISOR`, but used while round trips are long.
+///
+/// The fastest round trip is then forgotten within seconds. Otherwise, a lasting increase in the
+/// path's latency would be mistaken for queueing delay.
 const LONG_AGING_DIVISOR: u32 = 20;
-/// The window grows after a request that took at most this much longer than the fastest.
+/// The window grows after a request that took at most this much longer than the fastest round trip.
 const QUEUEING_LOW: Duration = Duration::from_millis(100);
-/// The window shrinks after one that took this much longer. A retransmitted packet adds less.
+/// The window shrinks after a request that took this much longer than the fastest round trip. A
+/// retransmitted packet adds less delay than this.
 const QUEUEING_HIGH: Duration = Duration::from_millis(250);
-/// It also shrinks after one that took this long in all, in case the queue has never been empty.
+/// The window also shrinks after a request that took this long in total.
+///
+/// Comparing with the fastest round trip is not enough: if the path's queue has never been empty,
+/// even that round trip includes queueing delay.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(700);
-/// Small, because many groups share one link.
+/// The minimum size of the window. It is small because many groups share one link.
 const WINDOW_BYTES_MIN: usize = 4 << 10;
 const WINDOW_BYTES_INITIAL: usize = 32 << 10;
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
-/// What the recent requests of one kind say about the path that they take.
+/// Estimates the round trip time and the send window of a path from the recent requests of one
+/// kind.
 pub(crate) struct Pipeline {
-    /// The fastest recent round trip, as of the time beside it.
+    /// The estimate of the fastest recent round trip, and when that estimate was last updated.
     fastest: Option<(Duration, Instant)>,
     latest: Duration,
     window_bytes: usize,
@@ -42,8 +60,8 @@ impl Default for Pipeline {
 }
 
 impl Pipeline {
-    /// Records that the request from `started_at` has succeeded. It had brought the bytes in flight to
-    /// `bytes_in_flight`.
+    /// Records the success of the request that started at `started_at`. `bytes_in_flight` is the
+    /// total number of bytes in flight just after that request was sent.
     pub(crate) fn record(&mut self, started_at: Instant, bytes_in_flight: usize) {
         let now = Instant::now();
         let took = now - started_at;
@@ -60,7 +78,8 @@ impl Pipeline {
         self.window_bytes = self.window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
-    /// Records that a request has timed out. If it was large, the window applies until one is fast again.
+    /// Records that a request has timed out. If many bytes were in flight, the path is treated as
+    /// slow, and the window limits requests until one of them completes quickly again.
     pub(crate) fn record_timeout(&mut self, bytes_in_flight: usize) {
         if bytes_in_flight > WINDOW_BYTES_INITIAL {
             let fastest = self.fastest.map_or(LONG_ROUND_TRIP, |(it, _)| it.max(LONG_ROUND_TRIP));
@@ -69,19 +88,20 @@ impl Pipeline {
         }
     }
 
-    /// Returns the latest round trip if requests overlap, and otherwise `None`.
+    /// Returns the latest round trip time if round trips are long enough for requests to overlap.
+    /// Otherwise returns `None`.
     pub(crate) fn long_round_trip(&self) -> Option<Duration> {
         self.fastest.filter(|(fastest, _)| *fastest >= LONG_ROUND_TRIP).map(|_| self.latest)
     }
 
-    /// Returns when a request may join the `count` in flight, the last of which started at `newest`.
-    /// Returns `None` if it must wait for an answer.
+    /// Returns the time at which another request may start. `count` requests are in flight, and the
+    /// last one started at `newest`. Returns `None` if the request must wait for a response.
     pub(crate) fn next_start(&self, count: usize, newest: Instant) -> Option<Instant> {
         let round_trip = self.long_round_trip().filter(|_| count < DEPTH as usize)?;
         Some(newest + round_trip / DEPTH)
     }
 
-    /// Returns how many bytes may join the `bytes_in_flight`.
+    /// Returns how many more bytes may be sent while `bytes_in_flight` are in flight.
     pub(crate) fn available_bytes(&self, bytes_in_flight: usize) -> usize {
         match self.long_round_trip() {
             Some(_) => self.window_bytes.saturating_sub(bytes_in_flight),

@@ -1,17 +1,24 @@
-//! Notices replicas that have work to do and do none of it, whatever the cause.
+//! Detects stalled replicas: those that have work to do but make no progress, whatever the cause.
 //!
-//! The failure detector cannot see a hung disk or a stuck task, because the node still answers. Log
-//! indexes show both. Time is counted in ticks, so that a process that was paused blames nobody.
+//! The failure detector cannot see a hung disk or a stuck task, because the node still answers.
+//! Both show up as log indexes that stop advancing.
+//!
+//! Time is counted in ticks instead of being read from the clock. If this process is itself paused,
+//! no ticks pass, so it does not report replicas as stalled when it resumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::NodeId;
 
-/// An index is stalled after it has been behind and unchanged for this many ticks: three seconds.
-/// A follower that missed the notice of a commit learns of it from a heartbeat in half that time.
+/// An index counts as stalled once it has been behind the end of the log, without advancing, for
+/// this many ticks (three seconds).
+///
+/// A follower that merely missed a commit notification does not reach this limit, because a
+/// heartbeat brings it the commit index in half that time.
 const STALLED_TICKS: u32 = 30;
 
-/// A log index that should follow the end of the log.
+/// Tracks an index that should keep up with the end of the log, such as the applied index, and
+/// counts the ticks for which it has been stuck.
 #[derive(Default)]
 struct FollowingIndex {
     index: Option<u64>,
@@ -53,13 +60,13 @@ impl ProgressTracker {
         }
     }
 
-    /// Returns whether this replica has entries and applies none: they are not committed, or it
-    /// cannot write.
+    /// Returns whether this replica has unapplied entries and is not applying any. Either the
+    /// entries are not being committed, or the replica cannot write.
     pub(crate) fn is_stalled(&self) -> bool {
         self.applied.is_stalled()
     }
 
-    /// Returns whether the voter `node` lacks entries and stores none.
+    /// Returns whether the voter `node` is missing entries and makes no progress in storing them.
     pub(crate) fn is_voter_stalled(&self, node: NodeId) -> bool {
         self.matched.get(&node).is_some_and(FollowingIndex::is_stalled)
     }

@@ -62,7 +62,8 @@ pub(crate) struct Replica {
     pub(crate) progress: Mutex<ProgressTracker>,
     /// Shutdown was requested, so it is not an error when openraft stops.
     pub(crate) shutting_down: AtomicBool,
-    /// Closed once openraft has stopped or is about to. Its metrics are then ignored.
+    /// This gate is closed once openraft has stopped or is about to stop. From then on, openraft's
+    /// metrics are ignored.
     pub(crate) gate: StopGate,
     /// The term in which this replica is the leader, if any. Passed on to the state machine.
     pub(crate) leader_term: Arc<Mutex<Option<u64>>>,
@@ -208,7 +209,9 @@ impl Replica {
             }
         });
         self.notify_state_machine(view.is_leader, view.term);
-        // A learner that has no entry yet is waiting for a snapshot, and has no rows to repair from.
+        // Determine whether this is the group's only replica. A learner that has no log entry yet
+        // does not count as a second replica: it is still waiting for a snapshot, so it has no rows
+        // that a repair could use.
         let is_sole_replica = view.is_leader
             && view.voters.len() == 1
             && self.replication_lag().keys().all(|node| *node == self.node);
@@ -253,19 +256,24 @@ impl Replica {
         tracing::info!(group = %self.id, is_leader, term, "raft role changed");
         let state_machine = self.state_machine.clone();
         let leader_term = self.leader_term.clone();
-        // The state machine may only be used from the group's thread. Each task reads the term when
-        // it runs, so the last one to run delivers the current value.
+        // The state machine may only be used from the group's thread, so notify it in a task there.
+        // Several such tasks may be pending. Each one reads the term when it runs, so the last one
+        // delivers the current value.
         self.runtime.spawn(async move { state_machine.notify_leader_term(&leader_term).await });
     }
 
-    /// Refreshes the status when the role, the vote or the membership changes, until openraft stops.
-    /// The rest of the status waits for the next tick. An unexpected stop is reported as a fatal error.
+    /// Refreshes the status whenever the role, the vote or the membership changes, until openraft
+    /// stops.
+    ///
+    /// Other changes of the status are published at the next maintenance tick. If openraft stops
+    /// unexpectedly, that is reported as a fatal error.
     pub(crate) async fn watch_engine(self: Arc<Self>) {
         let mut server = self.engine.server_metrics();
         let mut previous = None;
         loop {
             let mut current = server.borrow_watched().clone();
-            // This changes with every request from the leader, and the status does not depend on it.
+            // Ignore this field. It changes with every request from the leader, and the status does
+            // not depend on it.
             current.last_leader_contact = None;
             if previous.as_ref() != Some(&current) {
                 self.refresh_status();
@@ -318,7 +326,7 @@ impl Replica {
         };
         let wait = self.engine.wait(Some(SNAPSHOT_TIMEOUT));
         if wait.metrics(has_snapshot, "snapshot covers the applied index").await.is_ok() {
-            // `watch_engine` reports it if openraft has stopped.
+            // The only error is that openraft has stopped, and `watch_engine` reports that.
             let _ = self.gate.call(trigger.purge_log(index)).await;
         }
     }

@@ -49,8 +49,9 @@ pub(crate) struct GroupStartup {
 impl GroupStartup {
     /// Starts the replica on the group's runtime, where openraft spawns its tasks.
     ///
-    /// Not `async`, because a future is compiled in the crate that polls it. All of openraft would
-    /// then be compiled in the caller's crate, at that crate's optimisation level.
+    /// This function is deliberately not `async`. A future is compiled in the crate that polls it,
+    /// so an `async` version would compile all of openraft in the caller's crate, at that crate's
+    /// optimisation level.
     pub(crate) fn spawn(self, inner: Arc<RaftInner>) -> JoinHandle<Result<Arc<Replica>, Error>> {
         self.runtime.clone().spawn(async move { self.run(&inner).await })
     }
@@ -136,8 +137,9 @@ async fn build_engine(
         )?;
         let config = inner.engine_config.clone();
         let built = Engine::build(node.0, config, network.clone(), store, adapter).await;
-        // If one of those entries needs a damaged row, the group must run before it can be repaired.
-        // It starts without them then, and learns again from the leader that they are committed.
+        // If one of the committed entries needs a damaged row, it cannot be applied before a
+        // repair, and a repair needs a running group. In that case the group starts without
+        // applying those entries, and learns again from the leader that they are committed.
         let is_stalled = state_machine.apply_gate.state().is_stalled;
         if !is_stalled || log.hides_commit_index.swap(true, Ordering::AcqRel) {
             return built
@@ -191,8 +193,9 @@ async fn prepare_storage(
 ) -> Result<(), Error> {
     let applied = state_machine.state().position;
     if *mode == StartMode::Snapshot && applied.is_none() {
-        // Without any record in the journal, a crash after the installation would look like a lost
-        // log.
+        // Write a vote first, so that the journal has a record of this group. Otherwise, a crash
+        // after the snapshot is installed would leave state without a log, which would look as if
+        // the log had been lost.
         store.raise_vote(leader_id(0, inner.config.node.0)).await?;
         lost_state::restore_from_peer(inner, group, state_machine, store).await?;
     } else if store.is_new() {
@@ -211,7 +214,9 @@ async fn initialize_log(
     store: &LogStore,
 ) -> Result<(), Error> {
     match (mode, state_machine.state().position) {
-        // Opening the handle flushed this state, so the log can rely on it.
+        // The state machine holds the state that the split created. That state is durable, because
+        // it was flushed when the state machine's handle was opened. So the log can safely start
+        // after it.
         (StartMode::Split, Some(at)) if is_bootstrap_position(at) => {
             store.start_after(at).await.map_err(FatalError::from)?;
         }
@@ -228,8 +233,8 @@ async fn initialize_log(
     Ok(())
 }
 
-/// Returns whether `at` is the initial position of a bootstrapped or split group. No leader has
-/// term 0.
+/// Returns whether `at` is the initial position of a bootstrapped or split group. Such a position
+/// has term 0, which no leader ever has.
 pub(crate) fn is_bootstrap_position(at: Position) -> bool {
     (at.term, at.node) == (BOOTSTRAP_POSITION.term, BOOTSTRAP_POSITION.node)
 }
@@ -256,8 +261,8 @@ fn propose_fn(engine: Engine, gate: StopGate, node: u64, runtime: Handle) -> Pro
             // openraft rejects the entry before appending it if the leader has changed meanwhile.
             let leadership = leader_id(term, node);
             let request = engine.write(data).with_leader(leadership).responder(done);
-            // An error means that openraft has stopped. Dropping `done` has then notified the
-            // queue.
+            // An error means that openraft has stopped. It can be ignored, because `done` has been
+            // dropped in that case, which notifies the queue.
             let _ = gate.call(request.into_future()).await;
         });
         if futures::FutureExt::now_or_never(&mut write).is_none() {

@@ -1,7 +1,7 @@
-//! Keeps calls away from an openraft instance that is stopping.
+//! Prevents calls into an openraft instance that is stopping.
 //!
-//! Campaigns, reads and requests of peers can outlive their replica. openraft logs an error for each
-//! call that it cannot answer, although nothing has failed.
+//! Campaigns, reads and requests from peers can outlive their replica. Without this gate, openraft
+//! would log an error for each call that it cannot answer, although nothing has failed.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,8 +17,11 @@ use crate::type_config::TypeConfig;
 /// down. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct StopGate {
-    /// A lock, so that closing waits for a call that another thread is polling. Recursive, because
-    /// a call may complete a proposal, which submits the next one.
+    /// Whether the gate is closed. The flag is in a lock so that closing the gate waits for any
+    /// call that another thread is polling.
+    ///
+    /// The lock is recursive because a call may complete a proposal, which then submits the next
+    /// one through this gate.
     is_closed: Arc<RecursiveRwLock<bool>>,
 }
 
@@ -31,8 +34,11 @@ impl StopGate {
         *self.is_closed.read()
     }
 
-    /// Runs `call`, but fails with [`Fatal::Stopped`] instead of polling it once the gate is closed.
-    /// openraft wakes a waiting call when it stops, by dropping its channels.
+    /// Runs `call`. Once the gate is closed, it fails with [`Fatal::Stopped`] instead of polling
+    /// `call` again.
+    ///
+    /// The gate does not need to wake a waiting call: openraft does that when it stops, by dropping
+    /// its channels.
     pub(crate) async fn call<T, E: From<Fatal<TypeConfig>>>(
         &self,
         call: impl Future<Output = Result<T, E>>,

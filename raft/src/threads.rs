@@ -20,7 +20,8 @@ pub(crate) struct GroupRuntimes {
     /// Each runtime with the flush notifier and the dispatcher for its groups.
     runtimes: Vec<(Handle, FlushNotifier, Dispatcher)>,
     workers: Mutex<Vec<WorkerThread>>,
-    /// The index of each shard's runtime. The metadata group has little to do, and uses the first.
+    /// For each shard's group, the index of its runtime in `runtimes`. The metadata group has
+    /// little work, and always uses the first runtime.
     assigned: Mutex<BTreeMap<GroupId, usize>>,
 }
 

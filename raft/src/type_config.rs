@@ -92,7 +92,7 @@ type CompletionFn<T> = Box<dyn FnOnce(Option<T>) + Send>;
 pub(crate) struct Completion<T>(Option<CompletionFn<T>>);
 
 impl<T> Completion<T> {
-    /// `done` must be short and must not block.
+    /// Creates a responder that calls `done`. The callback must be short and must not block.
     pub(crate) fn new(done: impl FnOnce(Option<T>) + Send + 'static) -> Self {
         Self(Some(Box::new(done)))
     }

@@ -22,8 +22,8 @@ const HEADER_BYTES: usize = 5;
 pub(crate) enum SnapshotChunk {
     /// Rows in key order.
     Rows(Vec<(Bytes, Bytes)>),
-    /// Key ranges that a partial snapshot replaces. Their rows follow. Wherever rows are counted,
-    /// this chunk counts as one.
+    /// Key ranges that a partial snapshot replaces. Their rows follow in later chunks. In row
+    /// counts, this whole chunk counts as one row.
     Ranges(Vec<KeyRange>),
     /// The end of the snapshot, with its total number of rows.
     End(u64),

@@ -16,11 +16,11 @@ use crate::storage::state_machine_handle::to_applied_state;
 use crate::type_config::{Membership, StoredMembership, log_id};
 use crate::{AppliedState, Error, FatalError, GroupId, NodeId, Position, codec};
 
-/// Returns the initial applied state of a group of `members` whose state machine already has rows.
-/// It is the same on every bootstrap node.
+/// Returns the initial applied state for a new group of `members` whose state machine already has
+/// rows. The result is the same on every bootstrap node.
 ///
-/// The log starts after `index`, which must be above every index of the group that the rows came
-/// from. The term is 0, so every elected leader is newer.
+/// The new log starts after `index`. If the rows came from another group, `index` must be above
+/// every log index of that group. The state has term 0, so every elected leader has a higher term.
 ///
 /// # Errors
 /// If `members` is empty or otherwise not a valid membership.
@@ -73,16 +73,19 @@ pub fn bootstrap_log(
     Ok(result?)
 }
 
-/// Returns the position at which `node` restarts a group in a repair that starts `history_epoch`.
+/// Returns the log position at which `node` restarts a group in a repair. `history_epoch` is the
+/// new history epoch that begins with this repair.
 ///
-/// Its term and index are beyond any that the group can have reached before, even on nodes that are
-/// lost. Every older replica therefore yields to it, and no log index is used twice.
+/// The position's term and index are higher than any that the group can have reached before, even
+/// on nodes that are lost. Every older replica therefore accepts the restarted replica's state as
+/// newer, and no log index is used twice.
 pub fn repair_position(history_epoch: u64, node: NodeId) -> Position {
     const STRIDE: u64 = 1_000_000_000_000;
     Position { term: history_epoch * STRIDE, node: node.0, index: history_epoch * STRIDE }
 }
 
-/// Returns the applied state at a [`repair_position`], whose node is the only voter.
+/// Returns the applied state at a [`repair_position`]. The node named in that position is the only
+/// voter.
 pub fn repaired_state(at: Position) -> AppliedState {
     let nodes = BTreeMap::from([(at.node, EmptyNode {})]);
     let membership = Membership::new(vec![[at.node].into()], nodes).expect("the voter is a node");

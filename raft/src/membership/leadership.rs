@@ -4,10 +4,11 @@
 //! detector reports that a leader is dead, the live voters rank themselves deterministically. The
 //! first one campaigns immediately, and the others follow at staggered delays if no leader emerges.
 //!
-//! A campaign starts with a pre-vote, so a node that cannot win does not increase the term. Voters
-//! reject candidates during a leader's lease, but a voter whose own failure detector considers that
-//! leader dead releases the lease first (see `inbound`). This is safe because no read relies on a
-//! lease.
+//! A campaign starts with a pre-vote, so a node that cannot win does not increase the term.
+//!
+//! A voter normally rejects candidates while the current leader's lease lasts. But if the voter's
+//! own failure detector considers that leader dead, the voter releases the lease before it answers
+//! (see `inbound`). Releasing a lease early is safe, because no read relies on a lease.
 
 use std::{
     sync::{
@@ -26,7 +27,8 @@ use crate::replica::{EngineView, Replica};
 use crate::type_config::{LeaderId, TransferLeaderRequest};
 use crate::{Error, NodeId};
 
-/// The delay between successive candidates: an election takes two round trips and four fsyncs.
+/// The delay between the campaigns of successive candidates. It allows for one election, which
+/// takes two round trips and four fsyncs.
 const CAMPAIGN_STAGGER: Duration = Duration::from_millis(60);
 /// The maximum pause between two campaigns of one replica. Long enough for an election on slow
 /// disks.
@@ -41,12 +43,13 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a node's disk must have had enough space before leadership is transferred back to it.
-/// Table compaction makes free space fluctuate.
+/// The wait is needed because table compaction makes the free space fluctuate.
 const LOW_DISK_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// How long a leader waits for the transfer target to catch up before it fails the transfer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often the leader checks the target's progress meanwhile.
+/// How often the leader checks the transfer target's progress while it waits for the target to
+/// catch up.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Election and transfer state that openraft does not track.
@@ -57,14 +60,15 @@ pub(crate) struct LeadershipState {
     transfer_target: Mutex<Option<(NodeId, u64)>>,
     /// When the group was first seen without a live leader.
     leaderless_since: Mutex<Option<Instant>>,
-    /// When the preferred leader became ready to take over. In the future during the low-disk
-    /// cooldown.
+    /// When the preferred leader became ready to take over. If that node was recently low on disk
+    /// space, this is a time in the future: the end of `LOW_DISK_COOLDOWN`.
     preferred_ready_since: Mutex<Option<Instant>>,
 }
 
 impl LeadershipState {
     /// Returns the target of the leadership transfer in progress. openraft never cancels a transfer
-    /// within a term.
+    /// within a term, so the transfer lasts until the term changes or this replica stops being the
+    /// leader.
     pub(crate) fn transfer_target(&self, is_leader: bool, term: u64) -> Option<NodeId> {
         let mut transfer_target = self.transfer_target.lock();
         transfer_target.take_if(|(_, transfer_term)| !is_leader || *transfer_term != term);
@@ -73,9 +77,10 @@ impl LeadershipState {
 }
 
 impl Replica {
-    /// Starts campaigning in the background, unless this replica already does or its log is
-    /// suspect. `outgoing` is a leader that is still alive but began a transfer that has not
-    /// completed.
+    /// Starts campaigning in the background, unless this replica is already campaigning or its log
+    /// is suspect (may lack entries that it acknowledged).
+    ///
+    /// `outgoing` is a leader that is still alive but began a transfer that has not completed.
     pub(crate) fn campaign(self: &Arc<Self>, outgoing: Option<LeaderId>) {
         if self.suspect_log.is_active() || self.leadership.campaigning.swap(true, Ordering::AcqRel)
         {
@@ -124,16 +129,18 @@ impl Replica {
             return;
         }
         self.release_lease(view).await;
-        // `watch_engine` reports it if openraft has stopped.
+        // The only error is that openraft has stopped, and `watch_engine` reports that.
         let _ = self.gate.call(self.engine.trigger().elect(true)).await;
     }
 
-    /// Campaigns in place of a transfer target that did not take over. The outgoing leader would
-    /// reject pre-votes while a quorum has recently acknowledged it, but it grants a vote request
-    /// that is marked as a leadership transfer.
+    /// Campaigns in place of a transfer target that did not take over.
+    ///
+    /// A normal campaign would fail, because the outgoing leader rejects pre-votes while a quorum
+    /// has recently acknowledged it. It does grant a vote request that is marked as a leadership
+    /// transfer.
     async fn take_over_transfer(&self, view: &EngineView) {
         let request = TransferLeaderRequest::new(view.vote, self.node.0, None);
-        // `watch_engine` reports it if openraft has stopped.
+        // The only error is that openraft has stopped, and `watch_engine` reports that.
         let _ = self.gate.call(self.engine.handle_transfer_leader(request)).await;
     }
 
@@ -159,10 +166,11 @@ impl Replica {
         if view.leader.is_none() {
             return;
         }
-        /// No node has this id, so the transfer request only releases the lease.
+        /// A node id that no node has. A leadership transfer to this id makes nobody the leader, so
+        /// its only effect is to release the lease.
         const NO_NODE: u64 = u64::MAX;
         let request = TransferLeaderRequest::new(view.vote, NO_NODE, None);
-        // `watch_engine` reports it if openraft has stopped.
+        // The only error is that openraft has stopped, and `watch_engine` reports that.
         let _ = self.gate.call(self.engine.handle_transfer_leader(request)).await;
     }
 
@@ -176,14 +184,15 @@ impl Replica {
             (self.health_of(**node), **node != preferred, self.tiebreak_hash(**node))
         });
         let rank = live.iter().position(|node| **node == self.node)?;
-        // A node that is shutting down goes last. The others may not know yet and still leave its
-        // turn free.
+        // A node that is shutting down campaigns only after every live voter has had its turn. The
+        // other nodes may not know about the shutdown yet. They then still count this node at its
+        // usual position when they compute their own turns.
         let rank = if self.health.load().shutting_down { live.len() } else { rank };
         u32::try_from(rank).ok()
     }
 
-    /// Hashes the seed, the group and `node`, so that a failed node's groups spread over the other
-    /// nodes.
+    /// Hashes the seed, the group and `node` to break ties in the campaign order. The hash differs
+    /// per group, so the groups that a failed node led are spread over the other nodes.
     fn tiebreak_hash(&self, node: NodeId) -> u64 {
         let mut x = self.config.seed ^ (u64::from(self.id.0) << 32) ^ node.0;
         // The SplitMix64 finalizer: every input bit affects every output bit.
@@ -200,7 +209,7 @@ impl Replica {
             let engine = self.engine.clone();
             let gate = self.gate.clone();
             self.runtime.spawn(async move {
-                // `watch_engine` reports it if openraft has stopped.
+                // The only error is that openraft has stopped, and `watch_engine` reports that.
                 let _ = gate.call(engine.trigger().reset_backoff([node.0])).await;
             });
         }
@@ -249,9 +258,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Waits until `to` could take over immediately, and returns false if it is dead or does not
-    /// catch up in time. The leader accepts proposals during this wait, but not once the transfer
-    /// has started.
+    /// Waits until `to` has caught up far enough to take over immediately. Returns false if `to` is
+    /// dead or does not catch up in time.
+    ///
+    /// The leader still accepts proposals during this wait. It stops accepting them once the
+    /// transfer has started.
     async fn wait_for_catch_up(&self, to: NodeId) -> bool {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while !self.can_take_over(to) {

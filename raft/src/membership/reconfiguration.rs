@@ -41,7 +41,8 @@ pub enum StartMode {
     /// Waits until the leader of a group that was bootstrapped elsewhere adds this node.
     Join,
     /// Like `Join`, but an empty state machine first gets a snapshot from another replica, whether
-    /// or not a log exists. For a state machine that cannot replay the log from its start.
+    /// or not a log exists. Use this if the state machine cannot be rebuilt by replaying the log
+    /// from its start.
     Snapshot,
 }
 
@@ -57,7 +58,7 @@ pub enum MembershipProgress {
     CatchingUp(BTreeMap<NodeId, Option<u64>>),
     /// The voters cannot change while the failure detector considers these nodes dead.
     Unreachable(BTreeSet<NodeId>),
-    /// Leadership was transferred to this node, which must take the remaining steps.
+    /// Leadership was transferred to the given node, which must take the remaining steps.
     LeaderTransferred(NodeId),
 }
 
@@ -169,7 +170,8 @@ impl Replica {
                 Ok(())
             }
             Ok(Err(error)) => Err(Error::NotReady(error.to_string())),
-            // It may still commit; the next step starts from whatever the membership is then.
+            // The wait timed out, but the change may still commit. That is harmless, because the
+            // next step starts from whatever the membership is at that time.
             Err(_) => Err(Error::NotReady("the membership change is not committed yet".into())),
         }
     }

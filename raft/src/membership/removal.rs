@@ -1,10 +1,12 @@
 //! Discards the log of a replica that was removed from its group.
 //!
-//! The log is not reset. It is purged up to a committed position at or after its end, as if the
-//! replica had installed a snapshot and then lost it, and the vote stays. If the group returns to
-//! this node, the replica therefore takes no part in it until it has a snapshot from that position
-//! or later (see `lost_state`). So it never votes twice in a term, and never votes with a log that
-//! lacks an entry which it helped to commit.
+//! The log is not reset to empty. It is purged up to a committed position at or after its end, as
+//! if the replica had installed a snapshot and then lost it. The replica's vote is kept.
+//!
+//! If this node later joins the group again, its replica takes no part in the group until it has
+//! received a snapshot from that position or later (see `lost_state`). As a result, the replica
+//! never votes twice in a term. It also never votes while its log lacks an entry that it helped to
+//! commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,8 +41,8 @@ impl LogSummary {
         lost_state::is_state_lost(applied, self.purged.map(|at| at.index))
     }
 
-    /// Returns whether the state at `committed` includes every entry of this log that can ever be
-    /// committed.
+    /// Returns whether a snapshot at the committed position `committed` would include every entry
+    /// of this log that can ever be committed.
     pub fn is_covered_by(&self, committed: Position) -> bool {
         self.last <= Some(committed)
             && self.purged.is_none_or(|at| at == committed || at.index < committed.index)
@@ -48,7 +50,8 @@ impl LogSummary {
 }
 
 impl Raft {
-    /// Returns a summary of the log of each group that has one or is suspect, running or not.
+    /// Returns a log summary for each group that has a log or whose log is suspect, whether or not
+    /// the group is running.
     pub fn log_summaries(&self) -> BTreeMap<GroupId, LogSummary> {
         let journal = self.journal();
         let suspects = journal.suspect_groups();
@@ -72,9 +75,14 @@ impl Raft {
         self.log_summaries().remove(&group).unwrap_or_default()
     }
 
-    /// Durably discards all entries of a stopped group and keeps its vote. `removed_at` must come
-    /// from [`crate::Group::removal_position`] on another replica, and the state machine must be
-    /// durably empty; or it is a [`crate::repair_position`]. Repeating it is harmless.
+    /// Durably discards all entries of a stopped group and keeps its vote. Repeating the call is
+    /// harmless.
+    ///
+    /// `removed_at` must be one of the following:
+    ///
+    /// - The result of [`crate::Group::removal_position`] on another replica. The state machine
+    ///   must then be durably empty.
+    /// - A [`crate::repair_position`].
     ///
     /// # Errors
     /// If the group is running, its log goes beyond `removed_at`, or the disk fails.
@@ -91,8 +99,9 @@ impl Raft {
         let log = self.journal().group(group.0);
         let Position { term, node, index } = removed_at;
         if summary.last.is_some_and(|last| last != removed_at && last.index >= index) {
-            // These entries conflict with a committed one. Earlier ones stay until the purge, so
-            // that a crash in between loses none that was committed.
+            // The entries from `index` on conflict with the committed entry at `removed_at`, so
+            // truncate them. Earlier entries stay until the purge, so that a crash between the two
+            // steps loses no committed entry.
             write_durably(|done| log.truncate_after(index.checked_sub(1), done)).await?;
         }
         write_durably(|done| log.purge(LogPosition { term, node, index }, done)).await?;

@@ -1,10 +1,12 @@
-//! Sends one replica the requests of an openraft replication stream, and yields the responses in order.
+//! Sends the requests of an openraft replication stream to one replica, and yields the responses in
+//! order.
 //!
 //! The [`Pipeline`] decides when requests overlap, and how large they may be. A request that is too
 //! large is sent in parts, so that it does not hold up the heartbeats behind it.
 //!
-//! A new commit index without entries gets no response. That saves a quarter of a round's Raft messages,
-//! and the next entry does not wait behind it. If it is lost, the next entry or heartbeat repeats it.
+//! A request that only carries a new commit index, and no entries, is sent one-way and gets no
+//! response. That saves a quarter of a round's Raft messages, and the next entry does not have to
+//! wait behind it. If such a request is lost, the next entry or heartbeat repeats the commit index.
 //!
 //! [`Pipeline`]: crate::pipeline::Pipeline
 
@@ -22,20 +24,20 @@ use crate::NetworkError;
 use crate::codec::{self, RpcRequest, RpcResponse};
 use crate::type_config::{AppendEntriesRequest, AppendResult, Entry, EntryPayload, LogId};
 
-/// On a long path, a request's timeout grows by this many round trips. Sending it again would only
-/// lengthen the queue that has delayed it.
+/// On a high-latency path, a request's timeout is extended by this many round trips. Timing out
+/// early and resending would only lengthen the queue that delayed the request.
 const TIMEOUT_ROUND_TRIPS: u32 = 8;
 
 pub(super) struct AppendStream<'a, S> {
     client: &'a mut PeerClient,
-    /// `None` once it has ended.
+    /// The requests from openraft. `None` once that stream has ended.
     requests: Option<S>,
     timeout: Duration,
-    /// What was taken from `requests`, and waits for its turn.
+    /// A request, or the rest of one, that was taken from `requests` and is waiting to be sent.
     unsent: Option<AppendEntriesRequest>,
     in_flight: VecDeque<InFlightAppend>,
-    /// Whether the replica has stored a request. The first may be a heartbeat or a probe, which needs
-    /// its response.
+    /// Whether the replica has accepted a request of this stream. Until then, no request is sent
+    /// one-way, because the first one may be a heartbeat or a probe whose response is needed.
     is_matched: bool,
 }
 
@@ -44,7 +46,7 @@ struct InFlightAppend {
     last: Option<LogId>,
     sent_at: Instant,
     bytes: usize,
-    /// The bytes in flight just after it was sent.
+    /// The total bytes in flight just after this request was sent.
     total_bytes: usize,
 }
 
@@ -55,7 +57,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
         Self { client, requests, timeout, unsent: None, in_flight, is_matched: false }
     }
 
-    /// Returns the next response. The stream ends after one that does not confirm its whole request.
+    /// Returns the next response. If a response does not confirm all entries of its request, it is
+    /// the last one of the stream.
     pub(super) async fn next(&mut self) -> Option<RpcResult<AppendResult>> {
         loop {
             if self.in_flight.is_empty()
@@ -77,7 +80,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
         }
     }
 
-    /// Sends the next request while none is in flight. Returns `None` if there is no more.
+    /// Waits for the next request and sends it. Called when no request is in flight. Returns `None`
+    /// if openraft has no more requests.
     async fn send_alone(&mut self) -> Option<RpcResult<()>> {
         while self.unsent.is_none() {
             let request = self.requests.as_mut()?.next().await;
@@ -97,7 +101,9 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
         }
     }
 
-    /// Returns when the unsent request may join those in flight, if it may.
+    /// Returns the time at which the unsent request may be sent, although earlier requests are
+    /// still in flight. Returns `None` if no such time is known yet and the request has to keep
+    /// waiting.
     fn next_send_time(&self) -> Option<Instant> {
         let request = self.unsent.as_ref().filter(|_| self.is_matched)?;
         let pipeline = &self.client.pipeline;
@@ -116,8 +122,9 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
         let Some(mut request) = self.unsent.take() else { return };
         let before = self.bytes_in_flight();
         self.unsent = split_off(&mut request, self.client.pipeline.available_bytes(before));
-        // The first request may be a probe, of which openraft wants only one response. It sends the rest
-        // in a new stream.
+        // The first request may be a probe, for which openraft expects only one response. If it had
+        // to be split, drop the remainder and end this stream. openraft sends the rest in a new
+        // stream.
         if !self.is_matched && self.unsent.take().is_some() {
             self.requests = None;
         }
@@ -147,7 +154,9 @@ impl<'a, S: Stream<Item = AppendEntriesRequest> + Unpin> AppendStream<'a, S> {
             response => self.client.unexpected_response(&response),
         });
         if result.is_ok() {
-            // A heartbeat is accepted even with a full disk, so it does not clear the flag.
+            // A successful request with entries shows that the peer's disk has space again, so it
+            // clears `disk_full`. A heartbeat does not, because the peer accepts heartbeats even if
+            // its disk is full.
             self.client.disk_full &= append.bytes == 0;
             self.client.throttle.record_duration(append.sent_at.elapsed());
             self.client.pipeline.record(append.sent_at, append.total_bytes);
@@ -181,8 +190,8 @@ fn entry_bytes(entry: &Entry) -> usize {
     }
 }
 
-/// Leaves in `request` its first entry and those that fit into `bytes_max`. Returns the request for
-/// the others, if there are any.
+/// Splits `request`. It keeps as many entries as fit into `bytes_max`, and always the first one.
+/// Returns a request with the remaining entries, if there are any.
 fn split_off(request: &mut AppendEntriesRequest, bytes_max: usize) -> Option<AppendEntriesRequest> {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {

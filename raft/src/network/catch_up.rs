@@ -1,10 +1,15 @@
 //! Throttles log replication to a replica that is far behind.
 //!
-//! The entries that it lacks were committed without it, and sending them at full speed would take
-//! disk and CPU time away from serving clients. So the leader pauses between requests for a
-//! multiple of the time that the last one took. It does not pause if the replica is needed for a
-//! quorum, if it has been behind for too long, or while a new leader probes for the match index,
-//! when every replica looks far behind.
+//! The entries that such a replica lacks were committed without it, and sending them at full speed
+//! would take disk and CPU time away from serving clients. So the leader pauses between requests
+//! for a multiple of the time that the last one took.
+//!
+//! The leader does not pause in three cases:
+//!
+//! - The replica is needed for a quorum.
+//! - The replica has been behind for too long.
+//! - The leader is new and still probes for the match index. During that phase, every replica looks
+//!   far behind.
 
 use std::time::Duration;
 
@@ -15,25 +20,29 @@ use crate::{
     type_config::{AppendEntriesRequest, LogId},
 };
 
-/// A replica is far behind if more than this many committed entries follow a request.
+/// A replica is far behind if the leader has committed more than this many entries beyond the end
+/// of the request that it is sending to the replica.
 const LAG_THRESHOLD_ENTRIES: u64 = 64;
 /// The delay before a request, as a multiple of the time that the previous one took.
 const DELAY_FACTOR: u32 = 5;
 /// The maximum delay before a request.
 const DELAY_MAX: Duration = Duration::from_millis(400);
-/// Throttling ends after this long, because the log may grow as fast as the throttled replica
-/// catches up.
+/// Throttling ends after this long. If the log grows as fast as the throttled replica receives it,
+/// the replica would otherwise never catch up.
 const THROTTLE_DURATION_MAX: Duration = Duration::from_secs(60);
 
-/// Returns whether the leader's commit index is far beyond the end of `request`, if the group has up
-/// to `depth` entries in flight. The more it has, the smaller they are.
+/// Returns whether the leader's commit index is far beyond the last entry of `request`.
+///
+/// `depth` is the number of entries that the group may have in flight. The threshold grows with it,
+/// because more entries in flight means that each one is smaller.
 pub(crate) fn is_far_behind(request: &AppendEntriesRequest, depth: u32) -> bool {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     let threshold = LAG_THRESHOLD_ENTRIES * u64::from(depth);
     index(request.leader_commit) > index(last_log_id(request)) + threshold
 }
 
-/// Returns the id of the request's last entry, or of the one before it if it has none.
+/// Returns the log id of the request's last entry. If the request has no entries, returns its
+/// `prev_log_id`.
 pub(crate) fn last_log_id(request: &AppendEntriesRequest) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
@@ -60,7 +69,7 @@ pub(crate) struct CatchUpThrottle {
 
 impl CatchUpThrottle {
     /// Returns how long to wait before sending `request`. `is_needed` tells whether the replica is
-    /// needed for a quorum. `depth` is that of [`is_far_behind`].
+    /// needed for a quorum. `depth` has the same meaning as in [`is_far_behind`].
     pub(crate) fn delay_for(
         &mut self,
         request: &AppendEntriesRequest,

@@ -101,18 +101,20 @@ impl Replica {
                 reject(SUSPECT_LOG)
             }
             RpcRequest::AppendEntries(append) => {
-                // A lagging replica receives entries that are already committed, so they will be
-                // applied.
+                // If this replica is far behind, it delays its response until it has applied the
+                // entries. The leader has already committed these entries, so they are certain to
+                // be applied.
                 let last = append.entries.last().filter(|_| is_far_behind(&append, 1));
                 let last = last.map(|entry| entry.log_id.index);
                 eager::start(async move {
                     let response = replica.gate.call(replica.engine.append_entries(append)).await;
-                    // Rejected entries are never applied, and the leader needs the response to back
-                    // off to an earlier index.
+                    // Do not wait if the entries were rejected. They will never be applied, and the
+                    // leader needs the response to back off to an earlier index.
                     let is_stored = matches!(response, Ok(Ok(_)));
                     if let Some(last) = last.filter(|_| is_stored) {
-                        // Applying is most of the cost, and the leader derives its catch-up delay
-                        // from the response time.
+                        // Wait until the entries are applied. The leader throttles a lagging
+                        // replica in proportion to its response time. Applying is most of the cost
+                        // of catching up, so the response time should include it.
                         let _ =
                             timeout(APPLY_WAIT_MAX, replica.state_machine.wait_applied(last)).await;
                     }
@@ -165,8 +167,11 @@ impl Replica {
         async move { respond(&task.await.unwrap_or_else(|_| failure(STOPPED))) }.boxed()
     }
 
-    /// Returns whether the current leader's lease can be ignored: either that leader is itself the
-    /// candidate, so it no longer leads, or the local failure detector considers it dead.
+    /// Returns whether this replica can ignore the current leader's lease when `from` asks for a
+    /// vote.
+    ///
+    /// That is the case if `from` is that leader itself, which shows that it no longer leads, or if
+    /// the local failure detector considers the leader dead.
     fn lease_is_void(&self, from: NodeId, view: &EngineView) -> bool {
         match view.leader {
             Some(leader) if leader == self.node => false,
@@ -191,7 +196,8 @@ impl Replica {
         let view = self.engine_view();
         let lease_void = self.lease_is_void(from, &view);
         if lease_void {
-            // A pre-vote cannot override the lease, so release the lease itself.
+            // A pre-vote request has no way to override the lease, so release the lease before
+            // passing the request to openraft.
             self.release_lease(&view).await;
         }
         let original = request.clone();
@@ -212,10 +218,12 @@ impl Replica {
         }
     }
 
-    /// Answers the query of a suspect replica with this replica's vote and last log id.
+    /// Answers a log query with this replica's vote and last log id. The query comes from a suspect
+    /// replica, one that may have lost entries that it acknowledged.
     async fn handle_log_query(&self, from: NodeId, query: VoteRequest) -> RpcResponse {
-        // The sender's log may end before what it acknowledged, so let its match index go back.
-        // The error is ignored: a replica that is not the leader has no progress to reset.
+        // The sender may have lost entries that it acknowledged, so allow its match index to
+        // decrease. The error is ignored: a replica that is not the leader has no replication
+        // progress to reset.
         let _ = self.gate.call(self.engine.trigger().allow_next_revert(&from.0, true)).await;
         self.gate
             .call(self.engine.pre_vote(query))

@@ -100,7 +100,8 @@ impl PeerClient {
         self.decode_response(response, kind, option.soft_ttl())
     }
 
-    /// Sends `request` before it returns.
+    /// Starts an RPC. `request` is sent before this function returns, not when the result is
+    /// awaited.
     pub(super) fn start_call(&self, request: RpcRequest, rpc_timeout: Duration) -> PendingResponse {
         let request = codec::encode_request(self.group_network.group, request);
         let call = self.group_network.network.call(self.to, request, rpc_timeout);
@@ -112,14 +113,16 @@ impl PeerClient {
         network.send(self.to, codec::encode_request(*group, request));
     }
 
-    /// Waits as long as a full disk or the throttle holds `request` back.
+    /// Waits before `request` is sent, if the peer's disk is full or if the catch-up throttle
+    /// requires a pause.
     pub(super) async fn wait_before_append(
         &mut self,
         request: &AppendEntriesRequest,
     ) -> RpcResult<()> {
         if self.disk_full && !request.entries.is_empty() && self.health().critical_disk {
-            // The peer would reject the entries again, a megabyte at a time. Wait only briefly,
-            // because entries that are being replicated cannot be purged.
+            // The peer's disk is full, so an immediate retry would only send it another megabyte of
+            // entries to reject. Wait instead. Keep the wait short, because the leader cannot purge
+            // entries from its log while it is replicating them.
             sleep(BACKOFF_MAX).await;
             if self.health().critical_disk {
                 return Err(unreachable(&DISK_FULL).into());
@@ -137,7 +140,7 @@ impl PeerClient {
         Ok(())
     }
 
-    /// Returns whether [`Self::wait_before_append`] might hold `request` back.
+    /// Returns whether [`Self::wait_before_append`] might delay `request`.
     pub(super) fn must_wait_before_append(&self, request: &AppendEntriesRequest) -> bool {
         self.disk_full || catch_up::is_far_behind(request, self.depth())
     }
@@ -263,8 +266,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             return Err(StorageError::read_snapshot(None, to_error_source(error)).into());
         };
         if self.health().low_disk {
-            // The peer would refuse the snapshot each time, after much of it was read. Wait until
-            // it has space, then fail so that openraft retries with a newer snapshot.
+            // The peer is low on disk space and would refuse the snapshot. Every attempt would read
+            // much of the snapshot before being refused. So wait until the peer has space, and then
+            // return an error so that openraft retries with a newer snapshot.
             drop(rows);
             return tokio::select! {
                 () = self.wait_for_disk_space() => Err(unreachable(&"the peer has disk space again; retrying with a newer snapshot").into()),

@@ -1,10 +1,13 @@
 //! Decides when the groups of one thread propose their next entries
 //! (`docs/decisions/0008-batching-under-load.md`).
 //!
-//! A consensus round costs about the same whatever it carries. The dispatcher therefore lets the
-//! thread finish the work that is ready, which may submit more commands, and then proposes for all
-//! groups back to back, so that their entries share network frames and fsyncs. On an idle thread that
-//! takes one turn of the runtime. A timer is involved only for an entry that overlaps another or is deferred.
+//! A consensus round costs about the same no matter how many commands it carries. The dispatcher
+//! therefore first lets the thread's other ready tasks run, since they may submit more commands. It
+//! then proposes for all groups back to back, so that their entries share network frames and
+//! fsyncs.
+//!
+//! On an idle thread, this wait lasts one turn of the runtime (one yield to the scheduler). A timer
+//! is used only for an entry that is deferred, or that is proposed while another is in flight.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,15 +17,17 @@ use super::queue::{ProposalQueue, ScheduleFn};
 
 /// If a turn of the runtime takes less than this, the thread counts as idle.
 const IDLE_TURN: Duration = Duration::from_micros(30);
-/// The most turns that a ready entry waits for on a thread that is never idle.
+/// The maximum number of runtime turns that a ready entry waits on a thread that is never idle.
 const TURNS_MAX: usize = 8;
 
 /// Proposes the entries of one thread's groups.
 pub(crate) struct Dispatcher(mpsc::UnboundedSender<Arc<ProposalQueue>>);
 
 impl Dispatcher {
-    /// Spawns the dispatching task on `runtime`. The channel is bounded by the number of groups,
-    /// because a queue is only scheduled by its first command, and by the one that ends a deferral.
+    /// Spawns the dispatching task on `runtime`.
+    ///
+    /// The channel is unbounded, but the number of groups limits its length: a queue is sent to it
+    /// only for its first command, and for a command that ends a deferral.
     pub(crate) fn start(runtime: &Handle) -> Self {
         let (sender, mut receiver) = mpsc::unbounded_channel::<Arc<ProposalQueue>>();
         let reminders = sender.downgrade();
@@ -80,7 +85,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns after how many turns [`yield_until_idle`] ends if the first `busy_turns` are busy.
+    /// Returns the number of turns that [`yield_until_idle`] takes if the thread is busy during the
+    /// first `busy_turns` turns.
     async fn count_turns(busy_turns: usize) -> usize {
         let mut waiting = pin!(yield_until_idle());
         let mut turns = 0;

@@ -1,19 +1,20 @@
 //! The proposal queue of one group, which batches commands into log entries.
 //!
 //! The queue is bounded in commands and bytes, and commands are proposed in the order of `submit`.
-//! The commands that queue up while an entry is in flight form the next entry, which is ready once that
-//! completes or the [`Pipeline`] lets it overlap. The [dispatcher](super::dispatcher) of the group's
-//! thread decides when a ready entry is proposed.
+//! The commands that queue up while an entry is in flight form the next entry. That entry is ready
+//! once the one in flight completes, or earlier if the [`Pipeline`] allows several entries in
+//! flight. The [dispatcher](super::dispatcher) of the group's thread decides when a ready entry is
+//! proposed.
 //!
-//! In a busy group, commands whose latency matters little are *deferred*: they wait up to [`DEFERRAL_MAX`] for
-//! another command, and share its entry.
+//! In a busy group, commands whose latency matters little are *deferred*: they wait up to
+//! [`DEFERRAL_MAX`] for another command, and share its entry.
 //!
 //! Entries in flight are appended in order and in one term, so none commits without those that were
 //! appended before it.
 //!
 //! Invariant: `NotLeader`, `Overloaded`, `LowDiskSpace`, `Unavailable` and `Stopped` are only
-//! returned for commands that were never appended. A command without an outcome that may still
-//! commit fails with `Unknown`.
+//! returned for commands that were never appended. If a command has no outcome but may still
+//! commit, it fails with `Unknown`.
 
 use std::{
     collections::VecDeque,
@@ -47,13 +48,17 @@ use result::EntryResult;
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest that a deferrable command waits for another one.
 const DEFERRAL_MAX: Duration = Duration::from_millis(100);
-/// A group is busy once commands that are not deferrable have kept coming for this long. After a mere
-/// burst, a deferred command would wait in vain.
+/// A group counts as busy once non-deferrable commands have kept arriving for this long.
+///
+/// A short burst does not count. A command that was deferred after such a burst would wait for
+/// another command that never comes.
 const BUSY_AFTER: Duration = Duration::from_secs(2);
-/// A longer pause between those commands ends a busy period.
+/// A busy period ends when no non-deferrable command arrives for longer than this.
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Maximum in-flight entries from earlier terms whose outcome may still arrive. Each expires after
-/// `commit_timeout`, so exceeding this takes many leader changes within that time.
+/// Maximum number of orphans: entries proposed in earlier terms whose outcome may still arrive.
+///
+/// Each orphan expires after `commit_timeout`, so the limit is only reached if the leader changes
+/// many times within that period.
 const ORPHANS_MAX: usize = 16 * pipeline::DEPTH as usize;
 
 pub(crate) type OutcomeSender = oneshot::Sender<Result<Bytes, ProposeError>>;
@@ -69,7 +74,8 @@ pub(crate) type ScheduleFn = Box<dyn Fn(Arc<ProposalQueue>) + Send + Sync>;
 pub(crate) enum ReplicaRole {
     /// Not the leader, or transferring leadership.
     Follower { leader: Option<NodeId> },
-    /// The leader of this term. It proposes only after its blank entry is applied.
+    /// This replica is the leader of `term`. It proposes commands only after the blank entry that
+    /// starts its term has been applied.
     Leader { term: u64 },
     /// The group has stopped.
     Stopped,
@@ -80,9 +86,9 @@ pub(crate) enum ReplicaRole {
 pub(crate) enum DiskSpace {
     /// All commands are accepted.
     Sufficient,
-    /// This node is low on space: only commands that may use the disk reserve are accepted.
+    /// The given node is low on space: only commands that may use the disk reserve are accepted.
     ReserveOnly(NodeId),
-    /// This node is critically low on space: no command is accepted.
+    /// The given node is critically low on space: no command is accepted.
     Exhausted(NodeId),
 }
 
@@ -117,16 +123,19 @@ struct QueueState {
     /// An entry in flight, or this leader's blank entry, has exceeded the commit timeout.
     stalled: bool,
     queued: VecDeque<QueuedCommand>,
-    /// If all queued commands are deferred: when they are proposed without another.
+    /// Set while all queued commands are deferred. It is the time at which they are proposed even
+    /// if no other command has arrived.
     deferred_until: Option<Instant>,
-    /// From the first to the last command of the latest run without a pause; see [`BUSY_AFTER`].
+    /// The arrival times of the first and last command in the latest series of non-deferrable
+    /// commands. A long pause ends a series; see [`BUSY_AFTER`].
     steady_traffic: Option<Range<Instant>>,
     /// The number of commands and bytes that are queued or in flight.
     usage: (usize, usize),
-    /// Oldest first.
+    /// The entries that were proposed and have not completed, oldest first.
     in_flight: VecDeque<InFlightEntry>,
     pipeline: Pipeline,
-    /// The time that [`ProposalQueue::dispatch`] last asked to be called again at.
+    /// The time at which [`ProposalQueue::dispatch`] last asked to be called again. It is kept to
+    /// avoid starting a redundant timer.
     reminder: Option<Instant>,
     /// Entries that were in flight when this replica's leadership ended.
     orphans: Vec<InFlightEntry>,
@@ -143,13 +152,13 @@ struct QueuedCommand {
 struct InFlightEntry {
     entry_id: u64,
     proposed_at: Instant,
-    /// The bytes in flight just after it was proposed.
+    /// The total bytes in flight just after this entry was proposed.
     total_bytes: usize,
     waiters: Arc<EntryWaiters>,
 }
 
-/// The submitters waiting for an entry. The code that takes `replies` must release their queue
-/// capacity.
+/// The submitters that wait for an entry's outcome. Whoever takes `replies` must also release the
+/// queue capacity that the entry's commands use.
 struct EntryWaiters {
     replies: Mutex<Vec<OutcomeSender>>,
     bytes: usize,
@@ -163,11 +172,12 @@ struct OutgoingEntry {
     waiters: Arc<EntryWaiters>,
 }
 
-/// Submitters to fail, with their error, once the lock is released.
+/// The submitters that must be sent an error after the queue's lock is released, and that error.
 type Failure = (Vec<OutcomeSender>, ProposeError);
 
 impl ProposalQueue {
-    /// The filters are those of the group's [`StateMachine`](crate::StateMachine).
+    /// Creates a queue. `uses_reserve` and `is_deferrable` classify commands, and come from the
+    /// group's [`StateMachine`](crate::StateMachine).
     pub(crate) fn new(
         config: &Config,
         clock: Arc<dyn Clock>,
@@ -235,8 +245,11 @@ impl ProposalQueue {
         let queued_at = Instant::now();
         let ends_deferral = state.update_deferral((self.is_deferrable)(&command), queued_at);
         state.queued.push_back(QueuedCommand { command, reply, queued_at });
-        // For later commands a dispatch is already due: scheduled by the first one, by a completed
-        // entry or by the applied blank entry. That of deferred commands would come too late.
+        // Only the first queued command needs to schedule a dispatch. When a later command arrives,
+        // either the first one has already scheduled it, or it will happen when an entry in flight
+        // completes or the leader's blank entry is applied. The exception is a command that ends a
+        // deferral. The only planned dispatch is then at the deadline of the deferred commands,
+        // which is too late for this command.
         let should_dispatch = (state.queued.len() == 1 || ends_deferral)
             && (state.in_flight.is_empty() || state.next_overlap().is_some());
         drop(state);
@@ -247,8 +260,8 @@ impl ProposalQueue {
         Ok(outcome)
     }
 
-    /// Proposes the next entry if one is ready. Returns when to call this again, if an entry becomes ready
-    /// just by the passing of time.
+    /// Proposes the next entry if one is ready. If an entry only has to wait for a certain time to
+    /// become ready, returns that time, at which the caller must call this again.
     pub(crate) fn dispatch(self: &Arc<Self>) -> Option<Instant> {
         let mut state = self.state.lock();
         state.deferred_until.take_if(|until| *until <= Instant::now());
@@ -278,7 +291,8 @@ impl ProposalQueue {
                 return Err(ProposeError::LowDiskSpace { node });
             }
         }
-        // Checked after disk space, because a full disk is the more useful explanation of a stall.
+        // Check for a stall only after checking disk space. If a full disk caused the stall, the
+        // disk error is the more useful one to return.
         if state.stalled {
             return Err(ProposeError::Unavailable);
         }
@@ -408,7 +422,8 @@ impl ProposalQueue {
         state.deferred_until = None;
         state.stalled = false;
         if !still_follower {
-            // Their outcomes may still arrive, but they must not block proposals in a new term.
+            // The outcomes of the entries in flight may still arrive, but these entries must not
+            // block proposals in a new term. Keep them as orphans.
             let in_flight = std::mem::take(&mut state.in_flight);
             state.orphans.extend(in_flight);
         }
@@ -429,9 +444,11 @@ impl ProposalQueue {
         abandoned.into_iter().for_each(|rejected| send_errors(Some(rejected)));
     }
 
-    /// Records whether the failure detector sees a quorum. When the quorum is lost, queued commands
-    /// fail with `Unavailable` and those in flight with `Unknown`, since their submitters can learn
-    /// the outcome sooner from the next leader.
+    /// Records whether the failure detector sees a quorum.
+    ///
+    /// When the quorum is lost, queued commands fail with `Unavailable`. Commands in flight fail at
+    /// once with `Unknown`, because their submitters can learn the outcome sooner from the next
+    /// leader than by waiting here.
     pub(crate) fn set_quorum(&self, has_quorum: bool) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.has_quorum, has_quorum) == has_quorum || has_quorum {
@@ -450,9 +467,11 @@ impl ProposalQueue {
         self.state.lock().disk_space = disk_space;
     }
 
-    /// Enforces the commit timeout. Overdue entries fail with `Unknown`, and while the queue is
-    /// stalled, queued commands fail with `Unavailable`. A backlog that would outlast its
-    /// submitters' timeouts fails with `Overloaded`.
+    /// Enforces the commit timeout.
+    ///
+    /// Overdue entries fail with `Unknown`. While the queue is stalled, queued commands fail with
+    /// `Unavailable`. If the backlog is so long that submitters would time out waiting, the queued
+    /// commands fail with `Overloaded`.
     pub(crate) fn tick(&self, now: Instant) {
         let mut state = self.state.lock();
         let is_overdue = |flight: &InFlightEntry| {
@@ -480,7 +499,8 @@ impl ProposalQueue {
         if state.stalled {
             abandoned.extend(state.reject_queued(ProposeError::Unavailable));
         } else if state.oldest_wait_at_last_proposal() > self.limits.commit_timeout / 2 {
-            // The younger commands fail too, so that none of them overtakes a rejected one.
+            // Reject all queued commands, not only the oldest. Otherwise a newer command would
+            // overtake a rejected one.
             let error = ProposeError::Overloaded { retry_after: OVERLOAD_RETRY_DELAY };
             abandoned.extend(state.reject_queued(error));
         }
@@ -494,7 +514,8 @@ impl QueueState {
         matches!(self.role, ReplicaRole::Leader { term } if self.established_term == Some(term))
     }
 
-    /// Accounts for a command that is about to be queued. Returns whether it ends a deferral.
+    /// Updates the deferral state for a command that is about to be queued. Returns whether the
+    /// command ends a deferral, which a non-deferrable command does.
     fn update_deferral(&mut self, is_deferrable: bool, now: Instant) -> bool {
         self.steady_traffic.take_if(|traffic| now - traffic.end > BUSY_PAUSE_MAX);
         if !is_deferrable {
@@ -513,7 +534,8 @@ impl QueueState {
         self.in_flight.iter().map(|flight| flight.waiters.bytes).sum()
     }
 
-    /// Returns when the next entry may join those in flight, unless it must wait for one of them.
+    /// Returns when the next entry may be proposed while others are still in flight. Returns `None`
+    /// if it must wait for one of them to complete.
     fn next_overlap(&self) -> Option<Instant> {
         let start =
             self.pipeline.next_start(self.in_flight.len(), self.in_flight.back()?.proposed_at)?;
@@ -522,8 +544,11 @@ impl QueueState {
         (fits && self.is_established_leader()).then_some(start)
     }
 
-    /// Returns how long the oldest queued command had waited when the latest entry was proposed
-    /// without it. This is zero while every entry empties the queue, however slowly it commits.
+    /// Returns how long the oldest queued command had already waited when the latest entry was
+    /// proposed without it.
+    ///
+    /// This is zero as long as every entry takes all queued commands, however slowly the entries
+    /// commit.
     fn oldest_wait_at_last_proposal(&self) -> Duration {
         let (Some(flight), Some(oldest)) = (self.in_flight.back(), self.queued.front()) else {
             return Duration::ZERO;
@@ -552,7 +577,8 @@ impl QueueState {
         Some((replies, error))
     }
 
-    /// Stops waiting for the entries in flight. They stay there, and so hold back later ones.
+    /// Fails the submitters of all entries in flight with `Unknown`. The entries themselves remain
+    /// in `in_flight`, so they still hold back later entries.
     fn abandon_in_flight(&mut self) -> Vec<Failure> {
         let in_flight = std::mem::take(&mut self.in_flight);
         let abandoned = in_flight.iter().map(|flight| self.abandon(flight)).collect();

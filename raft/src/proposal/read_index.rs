@@ -1,9 +1,11 @@
 //! Linearizable reads with the ReadIndex protocol.
 //!
-//! The leader takes an index that covers everything committed so far, and then confirms its leadership
-//! with a quorum. The reader waits until its own state machine has applied that index. No clock is
-//! trusted. Reads are batched: a round serves all that began before it, and the [`Pipeline`] decides
-//! whether the next may start while it runs.
+//! The leader takes an index that covers everything committed so far, and then confirms its
+//! leadership with a quorum. The reader waits until its own state machine has applied that index.
+//! No clock is trusted.
+//!
+//! Reads are batched: one round of the protocol serves all reads that began before the round. The
+//! [`Pipeline`] decides whether the next round may start while another is still running.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,19 +32,23 @@ use crate::{
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the local state machine to apply the read index.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Overall timeout of a read, which covers the running round and its own.
+/// Overall timeout of a read. It allows for the round that is already running and for the read's
+/// own round.
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
-/// The maximum pause between rounds that do not overlap. If readers are waiting, the next round is
-/// delayed by as long as the last one took, so that constant reads do not keep a quorum's network
-/// threads busy. When no round is running, a read starts one immediately.
+/// The maximum pause between rounds that do not overlap.
+///
+/// If readers are already waiting when a round ends, the next round is delayed by as long as that
+/// round took. This keeps a constant stream of reads from occupying the network threads of a whole
+/// quorum. A read that arrives while no round is running starts one immediately.
 const ROUND_PAUSE_MAX: Duration = Duration::from_millis(20);
-/// Maximum waiting readers. More would only pile up behind a dead leader.
+/// Maximum number of waiting readers. A higher limit would only let more readers pile up while the
+/// leader is dead.
 const READERS_MAX: usize = 65_536;
 
-/// A point in the life of this process. A read that includes every write acknowledged before it is
-/// linearizable for a request that had arrived by then.
+/// A point in time within this process. Moments are ordered by a counter, so two of them never tie.
 ///
-/// Moments are ordered by a counter, so two of them never tie.
+/// Suppose that a request arrives, and a moment is taken afterwards. A read for that request is
+/// then linearizable as long as it includes every write that was acknowledged before the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     number: u64,
@@ -56,7 +62,7 @@ impl Moment {
         Self { at: Instant::now(), number: NEXT.fetch_add(1, Ordering::SeqCst) }
     }
 
-    /// Returns when it was.
+    /// Returns the time at which the moment was taken.
     pub fn instant(self) -> Instant {
         self.at
     }
@@ -66,7 +72,7 @@ impl Moment {
 #[derive(Default)]
 pub(crate) struct ReadRounds {
     state: Mutex<RoundState>,
-    /// Tells the task that runs the rounds that another is wanted.
+    /// Tells the task that runs the rounds that another round is needed.
     wanted: Notify,
 }
 
@@ -112,7 +118,8 @@ impl ReadRounds {
 }
 
 impl Replica {
-    /// Waits for a round that starts after `since`, unless one has succeeded.
+    /// Waits for a round that starts after `since`. Returns immediately if such a round has already
+    /// succeeded.
     pub(crate) async fn catch_up_with(self: &Arc<Self>, since: Moment) -> Result<(), ReadError> {
         if planted::bug(planted::Bug::ReadIndexSkipped) {
             return Ok(());
@@ -138,7 +145,7 @@ impl Replica {
         }
     }
 
-    /// Makes a round start after `since`, unless one has.
+    /// Requests a round that starts after `since`, unless such a round has already started.
     pub(crate) fn request_round(self: &Arc<Self>, since: Moment) {
         let mut state = self.read_rounds.state.lock();
         if state.closed || state.started > Some(since) {
@@ -165,15 +172,19 @@ impl Replica {
         {
             return Ok(at);
         }
-        // openraft could confirm too, but has only one heartbeat in flight. So it may answer from its
-        // lease, which is not relied on.
+        // openraft could confirm the leadership itself, but it allows only one heartbeat in flight
+        // at a time. So let openraft answer from its lease, and use only the log id in its answer.
+        // The read does not rely on the lease, because the code below confirms the leadership with
+        // a quorum.
         let option = LinearizerOption::new(None, true).with_wait_timeout(ROUND_TIMEOUT);
         let at = match self.gate.call(self.engine.get_read_linearizer(option)).await {
             Ok(linearizer) => position(linearizer.read_log_id().log_id()),
             Err(error) if error.fatal().is_some() => return Err(ReadError::Stopped),
             Err(_) => return Err(ReadError::Unavailable),
         };
-        // The entry is of this leader's term: at least its blank one.
+        // The entry at `at` is this leader's blank entry or a later one, so this leader wrote it in
+        // its current term. The entry's term and node therefore identify the vote that a quorum
+        // must confirm.
         let confirmed = self.confirm_leadership(Vote::new_committed(at.term, at.node));
         match timeout(ROUND_TIMEOUT, confirmed).await {
             Ok(true) => Ok(at),
@@ -208,8 +219,8 @@ impl Replica {
     }
 
     async fn run_round(&self) -> Result<(), ReadError> {
-        // An outdated status can cause an error but never a stale read, because the leader confirms
-        // with a quorum.
+        // The published status may be out of date. That can make this round fail, but cannot cause
+        // a stale read, because the leader confirms its leadership with a quorum.
         let (leader, is_leader) = {
             let status = self.status.borrow();
             (status.leader, status.is_leader)

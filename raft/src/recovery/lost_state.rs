@@ -1,8 +1,12 @@
-//! Restores a lost state machine from another replica's snapshot before the group starts. This is
-//! needed when the tables were lost or replaced by older ones while the log and the vote are intact,
-//! when a group returns to a node that had discarded it, and for [`crate::StartMode::Snapshot`].
+//! Restores a lost state machine from another replica's snapshot before the group starts.
 //!
-//! It is an ordinary Raft snapshot, except that the receiver requests it. The snapshot must be at
+//! This is needed in three cases:
+//!
+//! - The tables were lost or replaced by older ones, while the log and the vote are intact.
+//! - A group returns to a node that had discarded it.
+//! - The group is started with [`crate::StartMode::Snapshot`].
+//!
+//! The snapshot is an ordinary Raft snapshot, except that the receiver requests it. It must be at
 //! or after the last purged entry of the local log. The vote and the log are retained, so the
 //! replica forgets no vote and no entry that it acknowledged after the snapshot. The sender need
 //! not be the leader, because any applied state is committed. The replica does not take part in the
@@ -75,9 +79,12 @@ impl WaitingGroup {
     }
 }
 
-/// Returns whether the log is purged beyond the state machine, so that it cannot bring it up to
-/// date. The state may be empty, come from an older copy of the disk, or be the initial state of a
-/// split that was applied again after its parent group was restored.
+/// Returns whether the log is purged beyond the state machine's position, so that replaying the log
+/// cannot bring the state machine up to date.
+///
+/// This happens if the state is empty or comes from an older copy of the disk. It also happens to a
+/// group that was split off a parent group: if the parent is restored and applies the split again,
+/// the group is back at its initial state.
 pub(crate) fn is_state_lost(applied: Option<Position>, purged_index: Option<u64>) -> bool {
     applied.map(|at| at.index) < purged_index
 }
@@ -146,7 +153,7 @@ async fn request_snapshot(
     None
 }
 
-/// Asks `node` for a snapshot of the entry at `min_index` or a later one. Returns whether it will
+/// Asks `node` for a snapshot taken at log index `min_index` or later. Returns whether `node` will
 /// send one.
 pub(crate) async fn request_snapshot_from(
     network: &dyn Network,
@@ -201,9 +208,12 @@ async fn install_snapshot(
     Ok(at)
 }
 
-/// Reconciles the log and the vote with the state machine's position, which is committed. A
-/// different entry at that index was never committed, so it and all later entries are discarded.
-/// A leader older than the one that wrote the position is no longer accepted.
+/// Makes the log and the vote consistent with the state machine's position, which is known to be
+/// committed.
+///
+/// If the log has a different entry at that index, that entry was never committed, so it and all
+/// later entries are discarded. The vote is raised to the leader that wrote the committed entry, so
+/// that the replica rejects any older leader from then on.
 pub(crate) async fn reconcile_log(
     state_machine: &StateMachineHandle,
     log: &LogStore,
@@ -228,15 +238,16 @@ impl Replica {
         }
         if self.state_machine.applied_index().is_none_or(|applied| applied < min_index) {
             if view.is_leader && self.is_healthy() {
-                // The group may be idle. Append a blank entry so that the requester's next attempt
-                // succeeds.
+                // This leader has not reached `min_index`, and in an idle group it might never do
+                // so. Append a blank entry so that the requester's next attempt succeeds.
                 let engine = self.engine.clone();
                 let gate = self.gate.clone();
                 self.runtime.spawn(async move { drop(gate.call(engine.write_blank()).await) });
             }
             return RpcResponse::Failure("behind".to_owned());
         }
-        // The requester asks another replica or asks again, so requests must not queue up here.
+        // Do not wait for a permit. The requester will ask another replica or ask again, so
+        // requests must not queue up here.
         let Ok(permit) = self.group_network.snapshot_permits.clone().try_acquire_owned() else {
             return RpcResponse::Failure("busy".to_owned());
         };
@@ -256,8 +267,9 @@ impl Replica {
         let last = log_id(state.position.expect("the state machine has applied an entry"));
         self.log.holds.hold(to, last.index);
         let membership = codec::decode_membership(state.membership)?;
-        // This vote is not a claim to leadership. It names the leader that wrote the last applied
-        // entry, which is committed.
+        // The snapshot header needs a vote, but this replica need not be the leader and does not
+        // claim to be. The vote names the leader that wrote the last applied entry, which is
+        // committed.
         let vote = Vote { leader_id: last.leader_id, committed: true };
         let mut header = SnapshotHeader {
             group: self.id,

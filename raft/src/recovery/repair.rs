@@ -1,14 +1,16 @@
 //! Repairs a running replica whose rows are damaged or have diverged (decision 0022).
 //!
-//! The replica asks another for a snapshot, which has only the key ranges that differ (see
-//! `snapshot::difference`). Raft is not involved: any replica's applied state is committed, so it
-//! may replace this one's as long as it is not older. The vote and the log stay as they are.
+//! The replica asks another replica for a snapshot, which has only the key ranges that differ (see
+//! `snapshot::difference`). Raft is not involved. Any replica's applied state is committed, so it
+//! may replace this replica's state as long as it is not older. The vote and the log stay as they
+//! are.
 //!
 //! Suppose that this replica has applied entry 100. It stops applying, and asks for a snapshot of
-//! entry 100 or later. The other replica has reached 103 by then. This one applies up to 103 as
-//! well, so that only the damage differs, and installs the rows. If entry 102 needs a damaged row,
-//! it stops before the batch of entries that has 102. The snapshot then also brings the effects of
-//! the entries up to 103, and those are skipped afterwards.
+//! entry 100 or later. The other replica has reached 103 by then. This replica applies up to 103 as
+//! well, so that the two differ only in the damaged rows, and then installs the received rows. If
+//! entry 102 needs a damaged row, this replica instead stops before the batch of entries that
+//! contains 102. The snapshot then also brings the effects of the entries up to 103, and this
+//! replica skips those entries afterwards.
 //!
 //! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
@@ -21,11 +23,11 @@ use crate::recovery::lost_state::request_snapshot_from;
 use crate::replica::Replica;
 use crate::{Error, NodeId};
 
-/// How long a replica that is behind this one, or busy, is asked again. A follower of an idle group
-/// learns of a commit within a second.
+/// How long to keep repeating the request to a replica that is busy, or that is behind this one. A
+/// follower of an idle group learns of a commit within a second.
 const REQUEST_PERIOD: Duration = Duration::from_millis(1200);
 
-/// The longest silence of a sender before the repair is given up.
+/// The repair is abandoned if nothing arrives from the sender for this long.
 const SENDER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a refused request is repeated, and the progress of a transfer is checked.
@@ -33,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(crate) struct RepairState {
-    /// The number of repairs so far. It is locked during one.
+    /// The number of repairs so far. The mutex is held for the duration of a repair.
     attempts: tokio::sync::Mutex<usize>,
     request: Mutex<Option<SnapshotRequest>>,
 }

@@ -1,16 +1,20 @@
-//! Protocol-aware recovery (Alagappan et al., FAST 2018) of a *suspect* replica: one whose journal
-//! discarded, at startup, a damaged last batch that may have been acknowledged.
-//! See `docs/decisions/0046-damaged-last-batch.md`.
+//! Recovers a *suspect* replica: one whose journal discarded a damaged last batch at startup,
+//! although that batch may have been acknowledged.
 //!
-//! Raft elects only a leader that has every committed entry because each voter compares the
-//! candidate's log with its own. A suspect replica may have lost such an entry, so its own log
-//! proves nothing. It asks the others where their logs end and derives a *recovery target*: a log id such
-//! that every log which reaches it holds all that this replica may have helped to commit. The recovery target
-//! is the end of the leader's log or, without a leader, of the longest log of *all* other voters.
+//! This is protocol-aware recovery (Alagappan et al., FAST 2018). See
+//! `docs/decisions/0046-damaged-last-batch.md`.
 //!
-//! The replica votes only for candidates that reach the recovery target, and does not campaign. Once its own
-//! log reaches the recovery target it is an ordinary replica again. Suspect replicas answer such queries too,
-//! so a group in which every replica is suspect elects the one with the longest log.
+//! In Raft, each voter compares the candidate's log with its own, which ensures that an elected
+//! leader has every committed entry. A suspect replica may have lost such an entry, so a comparison
+//! with its own log proves nothing. Instead, it asks the other replicas where their logs end, and
+//! derives a *recovery target*. This is a log id such that any log which reaches it holds every
+//! entry that this replica may have helped to commit. The recovery target is the end of the
+//! leader's log. Without a leader, it is the end of the longest log among *all* other voters.
+//!
+//! The replica votes only for candidates whose log reaches the recovery target, and does not
+//! campaign. Once its own log reaches the recovery target, it is an ordinary replica again. Suspect
+//! replicas answer such queries too, so a group in which every replica is suspect elects the one
+//! with the longest log.
 //!
 //! The query is a pre-vote for term 0, which no election uses. It changes no vote, and the answer
 //! carries the peer's vote and last log id.
@@ -53,13 +57,16 @@ struct VerificationProgress {
     recovery_target: Option<RecoveryTarget>,
     /// Voters that did not answer in the last round.
     unresponsive: BTreeSet<NodeId>,
-    /// The leader that may replicate to this replica: it knows that this log may have shrunk.
+    /// The leader that may replicate to this replica. It has answered a query, so it knows that
+    /// this replica's log may have shrunk.
     leader: Option<LeaderId>,
-    /// The last node whose entries were rejected. It is queried even if it is not a known voter.
+    /// The last node whose entries this replica rejected. That node is queried even if it is not a
+    /// known voter.
     last_rejected: Option<NodeId>,
 }
 
-/// The last log id that a log must reach; `None` for the empty log.
+/// The log id that a log must reach to hold every entry that this replica may have helped to
+/// commit. `None` means that even an empty log is sufficient.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RecoveryTarget(Option<LogId>);
 
@@ -79,7 +86,8 @@ impl VerificationProgress {
         if let Some(leader) = leader {
             self.leader = Some(leader.vote.leader_id);
         }
-        // A leader older than this replica's vote may lack what a newer one committed.
+        // Ignore a leader that is older than this replica's vote. It may lack entries that a newer
+        // leader committed.
         if let Some(leader) = leader.filter(|leader| leader.vote.leader_id >= vote.leader_id) {
             self.recovery_target = Some(RecoveryTarget(leader.last_log_id));
         } else if self.unresponsive.is_empty() {
@@ -96,8 +104,10 @@ fn current_leader(responses: &QueryResponses) -> Option<&VoteResponse> {
     (response.vote.committed && response.vote.leader_id == latest).then_some(response)
 }
 
-/// The replicas whose logs make up the recovery target: the other voters. The only voter commits by itself,
-/// so it asks its learners, which may have applied what it lost.
+/// Returns the replicas whose logs determine the recovery target, normally the other voters.
+///
+/// If `node` is the only voter, it commits entries by itself. It then asks its learners, which may
+/// have applied the entries that it lost.
 fn peers_to_query(membership: &StoredMembership, node: NodeId) -> BTreeSet<NodeId> {
     let mut peers = voters(membership);
     if peers.iter().eq([&node]) {
@@ -122,15 +132,19 @@ impl SuspectLogState {
         self.0.lock().is_some()
     }
 
-    /// The voters that the replica waits for; empty if it is not suspect or knows its recovery target.
+    /// Returns the voters whose answers this replica still waits for. The set is empty if the
+    /// replica is not suspect, or already knows its recovery target.
     pub(crate) fn awaited_voters(&self) -> BTreeSet<NodeId> {
         let progress = self.0.lock();
         let waiting = progress.as_ref().filter(|progress| progress.recovery_target.is_none());
         waiting.map(|progress| progress.unresponsive.clone()).unwrap_or_default()
     }
 
-    /// Presents a candidate that does not reach the recovery target as one with an empty log. The engine
-    /// then rejects it and answers with its own vote and log, as for any candidate that is behind.
+    /// If the candidate's log does not reach the recovery target, rewrites the request as if that
+    /// log were empty.
+    ///
+    /// The engine then rejects the candidate and answers with its own vote and last log id, as it
+    /// does for any candidate that is behind.
     pub(crate) fn filter_vote_request(&self, mut request: VoteRequest) -> VoteRequest {
         if let Some(progress) = &*self.0.lock()
             && !progress
@@ -142,8 +156,11 @@ impl SuspectLogState {
         request
     }
 
-    /// Whether `leader` may replicate to this replica. It must have answered a query first: the
-    /// engine treats a follower whose log has shrunk as a broken invariant unless it was warned.
+    /// Returns whether `leader` may replicate to this replica.
+    ///
+    /// The leader must have answered a query first, because the query warns it that this replica's
+    /// log may have shrunk. Without that warning, the leader's engine treats a shrunken follower
+    /// log as a broken invariant.
     pub(crate) fn admits(&self, leader: LeaderId) -> bool {
         let mut progress = self.0.lock();
         let Some(progress) = progress.as_mut().filter(|known| known.leader != Some(leader)) else {
@@ -155,12 +172,13 @@ impl SuspectLogState {
 }
 
 impl Replica {
-    /// Queries the other replicas until this replica's `log_store` reaches the recovery target or the group
-    /// ends.
+    /// Queries the other replicas until this replica's log reaches the recovery target or the group
+    /// stops.
     pub(crate) async fn verify_log(self: Arc<Self>, log: GroupLog) {
         let node = self.node;
         while !self.gate.is_closed() {
-            // Not from the metrics, which are empty until the engine has published them once.
+            // Ask the engine directly instead of reading its metrics, which are empty until it has
+            // published them once.
             let state = self.engine.with_raft_state(move |state| {
                 (*state.vote_ref(), peers_to_query(state.membership_state.effective(), node))
             });
@@ -226,7 +244,8 @@ mod tests {
         Some(log_id(Position { term: 1, node: 1, index }))
     }
 
-    /// The recovery target of node 3, which voted for node 1 in term 2, after these answers of nodes 1 and 2.
+    /// Returns the recovery target that node 3 derives from these responses of nodes 1 and 2. Node
+    /// 3 voted for node 1 in term 2.
     fn recovery_target(responses: &[(u64, Vote, u64)]) -> Option<RecoveryTarget> {
         let response = |(node, vote, index): &(u64, Vote, u64)| {
             (NodeId(*node), VoteResponse::new(*vote, end(*index), false))

@@ -1,10 +1,12 @@
 //! Limits the number of snapshots that a node receives concurrently. Each one writes a group's
 //! whole state to disk, and senders do not coordinate with each other.
 //!
-//! A transfer holds a permit that expires by itself. Every chunk renews it for long enough to cover
-//! a reconnect or the gap before the next part, so a dead sender cannot block others. Transfers
-//! wait only briefly for a permit, because the sender meanwhile holds one of its own node's send
-//! permits.
+//! A transfer holds a permit that expires by itself, so a dead sender cannot block others. Every
+//! chunk renews the permit for long enough to cover a reconnect or the gap before the next part of
+//! the snapshot.
+//!
+//! A transfer waits only briefly for a permit. While it waits, it occupies one of the sending
+//! node's permits for outgoing snapshots.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// over.
 const PERMIT_TTL: Duration = RECONNECT_TIMEOUT;
 
-/// The groups that hold a permit, with its expiry time. Cheap to clone; clones share the state.
+/// The groups that hold a permit, each with the permit's expiry time. Cheap to clone; clones share
+/// the state.
 #[derive(Clone, Default)]
 pub(crate) struct SnapshotAdmission(Arc<Mutex<BTreeMap<GroupId, Instant>>>);
 

@@ -1,8 +1,8 @@
-//! Tells the sender of a snapshot which of its key ranges this replica needs. `difference` explains
-//! the protocol.
+//! The receiver's side of a partial snapshot: tells the sender which key ranges this replica needs.
+//! The `difference` module explains the protocol.
 //!
-//! All answers for one snapshot are about the same state of this replica, its *base*. The snapshot
-//! is installed only if the replica has applied nothing since.
+//! All answers for one snapshot refer to the same state of this replica, called the *base*. The
+//! snapshot is installed only if the replica has applied nothing since the base.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,13 @@ use tokio::time::{Instant, timeout};
 use crate::Error;
 use crate::storage::state_machine_handle::StateMachineHandle;
 
-/// How long a replica under repair waits to reach the snapshot's index by itself. The leader tells
-/// it within a second that the entries are committed.
+/// How long a replica under repair waits to reach the snapshot's index by applying its own log. It
+/// can apply those entries only once it knows that they are committed, which takes at most a
+/// second.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1200);
 
-/// A base keeps old table files on the disk, and with them erased text. It is released when no
-/// sender has asked for this long.
+/// The base is released when no sender has sent a request for this long. Holding a base keeps old
+/// table files on the disk, and they may contain text that has since been erased.
 const BASE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -68,7 +69,7 @@ impl StateMachineHandle {
         let ranges: Vec<_> = ranges.into_iter().map(summary_from_wire).collect();
         let compare = move || {
             if index > snapshot_index {
-                // Nothing of this snapshot will be installed.
+                // This replica is already past the snapshot, so none of it will be installed.
                 Ok(Vec::new())
             } else if is_first {
                 Ok(compare_slots(&checkpoint, &ranges))
@@ -82,7 +83,8 @@ impl StateMachineHandle {
         Ok(DifferingRanges { base_index: Some(index), positions })
     }
 
-    /// During a repair, applies the entries up to `index` if it can, and then no more.
+    /// If a repair is in progress, lets this replica apply entries up to `index` but no further,
+    /// and waits until it has done so or cannot.
     async fn catch_up_for_repair(&self, index: u64) {
         let set_limit =
             |limit| self.apply_gate.update(|gate| gate.limit = gate.limit.map(|_| limit));
@@ -98,13 +100,14 @@ impl StateMachineHandle {
         set_limit(self.next_index());
     }
 
-    /// Makes the current state the base. There is none if the replica has no state, or if its tables
-    /// keep no summaries.
+    /// Pins the replica's current state as the base for comparisons. No base is set if the replica
+    /// has no state, or if its tables keep no summaries of their rows.
     async fn pin_base(self: &Arc<Self>) -> Result<(), Error> {
         self.base.release();
         let (applied, mut rows) = self.view().await?;
         if let (Some(at), Some(pending)) = (applied.position, rows.take_checkpoint()) {
-            // The tables are closed if the node is stopping, which is no reason for a fatal error.
+            // Waiting for the checkpoint fails if the tables were closed because the node is
+            // stopping. Report that as `Stopped`, not as a fatal error.
             let checkpoint =
                 self.run_blocking(|| Ok(pending.wait())).await?.or(Err(Error::Stopped))?;
             *self.base.0.lock() =
@@ -119,7 +122,8 @@ fn summary_from_wire(wire: RangeSummary) -> (KeyRange, RowSummary) {
     (KeyRange::new(start, end), RowSummary { rows, bytes, checksum })
 }
 
-/// Returns for each range of whole slots whether it differs. Reads nothing.
+/// Returns, for each range of whole slots, whether this replica's summary differs from the
+/// sender's. It uses the stored summaries and reads no rows.
 fn compare_slots(base: &Checkpoint, ranges: &[(KeyRange, RowSummary)]) -> Vec<bool> {
     let differs = |(range, summary): &(KeyRange, RowSummary)| {
         base.summary_of(range) != *summary || !base.lost_in(range).is_empty()
@@ -127,14 +131,16 @@ fn compare_slots(base: &Checkpoint, ranges: &[(KeyRange, RowSummary)]) -> Vec<bo
     ranges.iter().map(differs).collect()
 }
 
-/// Returns for each leaf whether it differs. One that cannot be read does.
+/// Returns, for each leaf (a small key range), whether this replica's rows differ from the
+/// sender's. A leaf that cannot be read counts as different.
 fn compare_leaves(
     base: &Checkpoint,
     leaves: &[(KeyRange, RowSummary)],
 ) -> Result<Vec<bool>, StoreError> {
     let mut differs = Vec::with_capacity(leaves.len());
     let is_readable = |range: &KeyRange| base.lost_in(range).is_empty();
-    // Starting a scan reads a block of every run, so neighbouring leaves share one.
+    // Starting a scan is expensive, because it reads a block from every sorted run of the tables.
+    // So neighbouring leaves are read in a single scan.
     let are_neighbours = |(one, _): &(KeyRange, _), (next, _): &(KeyRange, _)| {
         one.end == next.start && is_readable(one) && is_readable(next)
     };
@@ -159,13 +165,16 @@ fn compare_leaves(
 
 struct LeafScan {
     view: Box<dyn RowView>,
-    /// The first row of a later leaf, if it has been read.
+    /// A row that was read from `view` but lies beyond the current leaf. It is kept for a later
+    /// leaf.
     next_row: Option<Row>,
 }
 
 impl LeafScan {
-    /// Returns the summary of the rows before `end`. Returns `None` as soon as there are more than
-    /// `rows_max`, since the sender may have deleted millions.
+    /// Returns the summary of the rows before `end`.
+    ///
+    /// Gives up and returns `None` as soon as there are more than `rows_max` rows. The range may
+    /// hold millions of rows that the sender has deleted, and reading them all would be wasteful.
     fn summarize(&mut self, end: &[u8], rows_max: u64) -> Result<Option<RowSummary>, StoreError> {
         let mut summary = RowSummary::default();
         while summary.rows <= rows_max {

@@ -1,22 +1,23 @@
 //! Finds the key ranges in which another replica differs from this one, and sends only those.
 //!
 //! A replica that was away for a day, one with a damaged block and one that has diverged all have
-//! most of the right rows already. The sender finds the others in two steps, and `comparison`
-//! answers on the receiver.
+//! most of the right rows already. The sender finds the remaining rows in two steps, and the
+//! `comparison` module answers on the receiver.
 //!
-//! 1. It sends the summary of each slot: the number, size and checksum of its rows. The tables keep
-//!    these up to date, so nothing is read.
-//! 2. It reads the slots that differ, cuts them into *leaves*, which are key ranges with a few KiB of
-//!    rows, and sends their summaries. The rows of the leaves that differ are the snapshot.
+//! 1. The sender sends the summary of each slot: the number, size and checksum of its rows. The
+//!    tables keep these up to date, so nothing is read.
+//! 2. The sender reads the slots that differ, cuts them into *leaves*, which are key ranges with a
+//!    few KiB of rows, and sends their summaries. The rows of the leaves that differ are the
+//!    snapshot.
 //!
 //! Suppose that the receiver lacks 5 messages of a conversation with 50,000. Both sides read that
-//! slot, and about seven leaves are sent: the newest messages, the conversation's head, and the five
-//! places where the ids of the new messages are indexed.
+//! slot, and about seven leaves are sent: the newest messages, the conversation's head, and the
+//! five places where the ids of the new messages are indexed.
 //!
-//! The sender may have lost some rows itself. That does not matter if the receiver has those rows
-//! as they should be, so three replicas that are each damaged in a different place repair each other.
-//! If the receiver only lacks rows that were added there later, the sender may still have those in a
-//! newer file: see [`DifferenceSender::added_rows`].
+//! The sender may have lost some rows itself. That does not matter if the receiver already has the
+//! correct rows in that range, so three replicas that are each damaged in a different place can
+//! repair each other. If the receiver only lacks rows that were added to that range later, the
+//! sender may still have those in a newer file: see [`DifferenceSender::added_rows`].
 //!
 //! `docs/design/table-engine.md` follows one message through the engine, and through a repair.
 
@@ -36,24 +37,31 @@ use crate::network::outbound::GroupNetwork;
 use crate::snapshot::reader::{SnapshotChunk, SnapshotChunks, read_chunks, run_blocking};
 use crate::{Error, FatalError, NetworkError, NodeId, RowReader};
 
-/// A leaf ends at this many bytes of rows. Its summary takes about 2 % of that to send.
+/// A leaf ends once it has this many bytes of rows. Sending its summary takes about 2 % of that
+/// size.
 const LEAF_BYTES: u64 = 4 << 10;
 
-/// The leaves of one request. Their rows stay in memory until it is answered.
+/// The maximum number of leaves in one comparison request. Their rows stay in memory until the
+/// request is answered.
 const LEAVES_PER_REQUEST: usize = 512;
 
-/// A request also ends at this many bytes of rows, because a single row can be large.
+/// A request also takes no more leaves once they hold this many bytes of rows. Counting leaves is
+/// not enough, because a single row can be large.
 const REQUEST_ROW_BYTES: u64 = 4 << 20;
 
-/// How many bytes of the rows that remain in a lost range are offered to a receiver that is behind.
+/// If this replica has lost some rows of a range, it may still offer the surviving rows to a
+/// receiver that lags behind. This is the maximum size of those rows in bytes.
 const REMAINING_BYTES_MAX: usize = 32 << 20;
 
-/// How long the receiver may take to answer. It first writes its buffered rows to the disk.
+/// How long the receiver may take to answer a comparison request. This includes the time that it
+/// needs to first write its buffered rows to the disk.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl GroupNetwork {
-    /// Returns the chunks of the snapshot `rows` that `to` needs. For a partial snapshot, it sets
-    /// the header's `base_index` to the receiver's applied index, on top of which the rows belong.
+    /// Returns the chunks of the snapshot `rows` that `to` needs.
+    ///
+    /// For a partial snapshot, this sets the header's `base_index` to the receiver's applied index.
+    /// The rows must be installed on top of the state at that index.
     pub(crate) async fn choose_chunks(
         &self,
         to: NodeId,
@@ -79,8 +87,9 @@ impl GroupNetwork {
             return Ok(read_chunks(rows, self.chunk_bytes, self.threading));
         };
         if base_index != snapshot_index && checkpoint.has_outdated_summaries() {
-            // Equal summaries prove nothing then. The transfer fails, so that the receiver asks
-            // another replica without waiting for this one.
+            // This replica's summaries are outdated, so equal summaries would not prove that the
+            // rows are equal. Fail the transfer, so that the receiver asks another replica without
+            // waiting for this one.
             let error = FatalError::new(
                 "rows that are unreadable here may have changed after they were lost, so another \
                  replica must send this snapshot",
@@ -110,8 +119,8 @@ impl GroupNetwork {
     }
 }
 
-/// Cuts the checkpoint's keys into one range for each slot that has rows. A range includes the empty
-/// slots before it, in which the receiver may have rows that must go.
+/// Cuts the checkpoint's keys into one range for each slot that has rows. A range also covers the
+/// empty slots before it, because the receiver may have rows there that must be deleted.
 fn slot_ranges(checkpoint: &Checkpoint) -> Vec<KeyRange> {
     let mut slots = checkpoint.summaries().into_iter().map(|(slot, _)| slot.range().end).peekable();
     let mut ranges = Vec::new();
@@ -131,11 +140,12 @@ fn summary_to_wire(range: &KeyRange, summary: RowSummary) -> RangeSummary {
     RangeSummary { start: range.start.clone(), end: range.end.clone(), rows, bytes, checksum }
 }
 
-/// The unit of comparison and transfer.
+/// A small key range with its rows. Leaves are the unit in which replicas compare and transfer
+/// rows.
 struct Leaf {
     keys: KeyRange,
     summary: RowSummary,
-    /// `None` if this replica has lost them.
+    /// The rows in the range, or `None` if this replica has lost them.
     rows: Option<Vec<Row>>,
 }
 
@@ -173,7 +183,7 @@ impl LeafReader {
         Self { checkpoint, unread: KeyRange::union(readable).into(), open: None, damaged }
     }
 
-    /// Returns the leaves of one request; none at the end.
+    /// Returns the leaves for the next request. The result is empty once all leaves have been read.
     fn next_leaves(&mut self) -> Result<Vec<Leaf>, StoreError> {
         let mut leaves = Vec::new();
         let mut bytes = 0;
@@ -188,7 +198,7 @@ impl LeafReader {
     }
 
     fn next_leaf(&mut self) -> Result<Option<Leaf>, StoreError> {
-        // These come first, because one that differs ends the transfer.
+        // Compare the damaged ranges first, because the transfer ends if one of them differs.
         if let Some(range) = self.damaged.pop() {
             return self.lost_leaf(&range).map(Some);
         }
@@ -214,7 +224,11 @@ impl LeafReader {
         Ok(Some(Leaf { keys, summary, rows: Some(rows) }))
     }
 
-    /// Describes the lost part of some slots. Its summary is theirs, less that of the readable rows.
+    /// Builds the leaf for the keys that this replica has lost in `range`, which covers whole
+    /// slots.
+    ///
+    /// The lost rows cannot be read, so their summary is computed by subtracting the readable rows
+    /// from the stored summary of those slots.
     fn lost_leaf(&self, range: &KeyRange) -> Result<Leaf, StoreError> {
         let keys = lost_span(&self.checkpoint, range).expect("the range is damaged");
         let mut summary = self.checkpoint.summary_of(range);
@@ -228,7 +242,7 @@ impl LeafReader {
     }
 }
 
-/// Returns the keys from the first to the last that are lost in `range`.
+/// Returns the smallest key range that covers all lost keys in `range`, or `None` if none are lost.
 fn lost_span(checkpoint: &Checkpoint, range: &KeyRange) -> Option<KeyRange> {
     let lost = checkpoint.lost_in(range);
     Some(KeyRange::new(lost.first()?.start.clone(), lost.last()?.end.clone()))
@@ -272,8 +286,9 @@ impl DifferenceSender {
         let skipped = usize::from(planted::bug(planted::Bug::DifferingRangeNotSent));
         let (mut readable, lost): (Vec<Leaf>, Vec<Leaf>) =
             leaves.map(|(_, leaf)| leaf).skip(skipped).partition(|leaf| leaf.rows.is_some());
-        // If both have applied the same entry, the receiver has no change of the lost rows to catch
-        // up on, so it keeps its own.
+        // `lost` holds the differing leaves whose rows this replica has lost. If both replicas are
+        // at the same log index, the receiver has missed no change to those rows and keeps its own
+        // copy of them. Otherwise, try to find the rows that the receiver lacks.
         if self.base_index != self.snapshot_index {
             for leaf in lost {
                 readable.extend(self.added_rows(leaf, rows.clone()).await?);
@@ -282,12 +297,14 @@ impl DifferenceSender {
         Ok(readable)
     }
 
-    /// Returns the rows that a receiver lacks in a range that this replica has lost, one leaf each.
+    /// Returns the rows that a receiver lacks in a range that this replica has lost, with one leaf
+    /// for each row.
     ///
-    /// Suppose that node 3 was away while messages 41 to 45 were sent, and that the others have both
-    /// lost a block whose key range covers messages 38 to 45. They still have the last five, in a
-    /// newer file, and node 3 has the first three. Nothing that remains in a lost range can be
-    /// trusted by itself, so the rows are sent only if they and the receiver's add up to the summary.
+    /// Suppose that node 3 was away while messages 41 to 45 were sent, and that the other nodes
+    /// have both lost a block whose key range covers messages 38 to 45. They still have the last
+    /// five messages in a newer file, and node 3 has the first three. The rows that survive in a
+    /// lost range cannot be trusted by themselves. So they are sent only if they and the receiver's
+    /// rows together match the summary of the range.
     async fn added_rows(&self, lost: Leaf, checkpoint: Checkpoint) -> Result<Vec<Leaf>, Error> {
         let keys = lost.keys.clone();
         let read = move || Ok(checkpoint.unverified_rows_in(keys, REMAINING_BYTES_MAX)?);
@@ -297,7 +314,8 @@ impl DifferenceSender {
         while remaining.len() > 0 {
             let leaves =
                 Vec::from_iter(remaining.by_ref().take(LEAVES_PER_REQUEST).map(Leaf::of_row));
-            // A range that differs from an empty one has a row.
+            // Find out which of these rows the receiver has: send an empty summary for each row's
+            // range. The receiver reports a difference only if it has a row there.
             let empty =
                 leaves.iter().map(|leaf| summary_to_wire(&leaf.keys, RowSummary::default()));
             let present = self.differing_positions(empty.collect()).await?;
@@ -313,7 +331,8 @@ impl DifferenceSender {
         }
     }
 
-    /// Returns the positions of the ranges in which the receiver's rows have another summary.
+    /// Sends the summaries in `ranges` to the receiver. Returns the positions in `ranges` at which
+    /// the receiver's summary is different.
     async fn differing_positions(&self, ranges: Vec<RangeSummary>) -> Result<Vec<u32>, Error> {
         let request =
             CompareRanges { snapshot_index: self.snapshot_index, is_first: false, ranges };
@@ -327,11 +346,13 @@ impl DifferenceSender {
         Ok(positions)
     }
 
-    /// Returns at least one chunk, so that the receiver hears from this node during a long comparison.
+    /// Encodes the ranges and rows of `leaves` as chunks. Returns at least one chunk even if there
+    /// are no leaves, so that the receiver keeps hearing from this node during a long comparison.
     fn encode(&mut self, leaves: Vec<Leaf>) -> Vec<SnapshotChunk> {
         let ranges = KeyRange::union(leaves.iter().map(|leaf| leaf.keys.clone()));
-        // The ranges count as a row. Otherwise a first part might end at offset 0, and the receiver
-        // would take the second for a new snapshot and forget these ranges.
+        // The chunk of ranges counts as one row. Without that, the first part could end at
+        // offset 0. The receiver would then mistake the second part for the start of a new
+        // snapshot, and forget these ranges.
         self.rows_sent += 1;
         let mut chunks = vec![self.chunk(codec::encode_ranges(ranges))];
         let mut rows = leaves.into_iter().filter_map(|leaf| leaf.rows).flatten().map(Ok);
@@ -364,7 +385,7 @@ fn take_rows(
     Ok((!rows.is_empty()).then_some(rows))
 }
 
-/// The whole snapshot, for a receiver that has nothing to compare.
+/// Reads all rows of the snapshot. It is used when the receiver has no state to compare with.
 struct AllRows(Box<dyn RowView>);
 
 impl RowReader for AllRows {

@@ -1,8 +1,10 @@
-//! Keeps the log entries that a replica needs after the snapshot that it is receiving.
+//! Keeps the leader from purging the log entries that a replica will need once it has installed the
+//! snapshot that it is receiving.
 //!
-//! Otherwise a busy leader could purge them during every transfer, and the replica would never catch
-//! up. A hold ends when the replica has caught up, is down or has left the group. It is bounded in
-//! bytes, entries and time, and a leader that is low on disk space holds nothing.
+//! Without such a *hold*, a busy leader could purge those entries during every transfer, and the
+//! replica would never catch up. A hold ends when the replica has caught up, is down or has left
+//! the group. It is bounded in bytes, entries and time, and a leader that is low on disk space
+//! holds nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,9 +19,11 @@ use crate::replica::Replica;
 
 /// The most bytes of one group's log that are held.
 const HELD_BYTES_MAX: u64 = 1 << 30;
-/// The most entries of one group's log that are held. The journal indexes each in memory.
+/// The most entries of one group's log that are held. The limit is needed because the journal keeps
+/// an index of all entries in memory.
 const HELD_ENTRIES_MAX: u64 = 2_000_000;
-/// The longest hold. It delays the removal of deleted messages from the journal.
+/// The maximum duration of a hold. The limit is needed because a hold delays the removal of deleted
+/// messages from the journal.
 const HOLD_DURATION_MAX: Duration = Duration::from_secs(4 * 60 * 60);
 
 /// The holds on one group's log, by the node that needs the entries.
@@ -43,7 +47,8 @@ struct ReplicationProgress {
 }
 
 impl LogHolds {
-    /// Holds the entries after `snapshot_index` for `node`, in place of its earlier hold.
+    /// Keeps the entries after `snapshot_index` in the log for `node`. Replaces any earlier hold
+    /// for that node.
     pub(crate) fn hold(&self, node: NodeId, snapshot_index: u64) {
         let hold = LogHold { next_index: snapshot_index + 1, since: Instant::now() };
         self.0.lock().insert(node, hold);

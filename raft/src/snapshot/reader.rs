@@ -11,7 +11,8 @@ pub(crate) struct SnapshotChunk {
     pub(crate) encoded: Bytes,
     /// The number of rows in this and all earlier chunks.
     pub(crate) end_offset: u64,
-    /// Whether this is the chunk that ends the snapshot, and has only its number of rows.
+    /// Whether this is the final chunk of the snapshot. That chunk holds no rows, only their total
+    /// number.
     pub(crate) is_last: bool,
 }
 

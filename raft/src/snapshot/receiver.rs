@@ -1,11 +1,12 @@
 //! Receives a snapshot, in one transfer or in several parts.
 //!
-//! Each chunk is verified and staged next to the live state. The snapshot is installed when it
-//! is complete and consistent with what this replica has committed. Snapshots that would make
-//! openraft panic are refused first.
+//! Each chunk is verified and staged next to the live state. The snapshot is installed when it is
+//! complete and consistent with what this replica has committed. Snapshots that would make openraft
+//! panic are refused first.
 //!
-//! openraft is told of a leader's snapshot only afterwards. It would queue the installation behind
-//! the entries that it is applying, and those may be waiting for the very rows that the snapshot brings.
+//! openraft is told of a leader's snapshot only after it has been installed. If openraft ran the
+//! installation, it would queue it behind the entries that it is applying, and those entries may be
+//! waiting for the very rows that the snapshot brings.
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
@@ -31,8 +32,10 @@ pub(crate) const REFUSAL_BUSY: &str = "other snapshots are being received: come 
 /// Encoded snapshot chunks as they arrive on the bulk lane.
 pub(crate) type ChunkStream = BoxStream<'static, Result<Bytes, NetworkError>>;
 
-/// Makes `chunks` fail once disk space is low. A staged snapshot takes two to three times its size
-/// until it is compacted, and it is fatal if the tables run out of space.
+/// Wraps `chunks` in a stream that fails once disk space is low.
+///
+/// Running out of space is fatal for the tables, and a staged snapshot takes two to three times its
+/// size until it is compacted.
 pub(crate) fn abort_on_low_disk(journal: store::Journal, chunks: ChunkStream) -> ChunkStream {
     let checked = chunks.map(move |chunk| {
         if journal.is_disk_low() {
@@ -60,14 +63,17 @@ impl Replica {
                 "node {from} sent a snapshot with another node's vote"
             )));
         }
-        // This may be the last part of a snapshot again, because the connection broke while it was
-        // being installed. What happens to it depends on the result of that.
+        // Wait for any installation in progress. If the connection broke while a snapshot was being
+        // installed, this transfer may be a resend of its last part. How to handle it depends on
+        // the result of that installation.
         drop(self.state_machine.install_lock.lock().await);
-        // A sender that is no longer the leader learns that from the higher vote in the response.
+        // If this replica has a higher vote, the sender is no longer the leader. The sender learns
+        // that from the vote in the response.
         let is_from_leader = names_sender
             && self.engine_view().vote.partial_cmp(&header.vote) != Some(Ordering::Greater);
         let is_needed = is_from_leader && self.needs_snapshot(&header).await?;
-        // If the response to an earlier transfer was lost, the state machine may have it already.
+        // The state machine may already have this snapshot, if the response to an earlier transfer
+        // was lost.
         let lacks_it = self.state_machine.next_index() <= header.last.index;
         if is_requested || (is_needed && lacks_it) {
             let received = self.receive_rows(from, &header, chunks).await;
@@ -120,7 +126,8 @@ impl Replica {
                 return Err(error);
             }
         }
-        // Only its error matters here: a repair also installs a snapshot that Raft does not need.
+        // This call only checks for conflicting histories. Its `bool` is ignored, because a repair
+        // installs a snapshot even if Raft does not need it.
         self.needs_snapshot(header).await?;
         if !self.state_machine.install(staging_id, header).await? {
             return Ok(Received::OlderThanReplica);
@@ -129,8 +136,11 @@ impl Replica {
         Ok(Received::Installed)
     }
 
-    /// Returns whether the snapshot is newer than the local committed log id. Fails if its log id
-    /// is greater but its index is not, because then the two histories conflict.
+    /// Returns whether the snapshot is newer than the last log id that this replica knows to be
+    /// committed.
+    ///
+    /// Fails if the snapshot's log id is greater but its index is not. That would mean that the two
+    /// histories conflict.
     async fn needs_snapshot(&self, header: &SnapshotHeader) -> Result<bool, Error> {
         let committed = self.engine.with_raft_state(|state| state.local_committed().copied());
         let committed = self.gate.call(committed).await.map_err(|_| Error::Stopped)?;
@@ -149,7 +159,7 @@ enum Received {
     /// More parts are to come.
     Part,
     Installed,
-    /// The replica has applied later entries than the snapshot has.
+    /// The snapshot was not installed, because this replica has already applied entries beyond it.
     OlderThanReplica,
 }
 

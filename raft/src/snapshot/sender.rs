@@ -21,8 +21,8 @@ const PART_CHUNKS: usize = 32;
 pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a part is resent.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Retries are limited by count rather than time, because the last part is acknowledged only after
-/// the installation, which may take minutes.
+/// How often a part is resent at most. The limit is a count rather than a time, because the last
+/// part is acknowledged only after the snapshot is installed, which may take minutes.
 const RETRIES_MAX: u128 = RECONNECT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis();
 
 /// A sequence of encoded chunks that is sent and acknowledged as a unit.
@@ -91,8 +91,8 @@ impl GroupNetwork {
             match sent {
                 Ok(response) => return Ok(response),
                 Err(error @ NetworkError::Refused(_)) => return Err(error.into()),
-                // The first part is not retried, because restarting from a newer snapshot loses
-                // nothing.
+                // Do not retry the first part. The transfer has made no progress yet, so it may as
+                // well restart from a newer snapshot.
                 Err(error) if header.row_offset == 0 || retries == RETRIES_MAX => {
                     return Err(error.into());
                 }

@@ -47,13 +47,14 @@ pub(crate) struct StateMachineAdapter {
     /// The membership in effect after the last applied entry. `membership_bytes` is its encoding.
     membership: StoredMembership,
     membership_bytes: Bytes,
-    /// How far openraft has applied. The state machine may be further.
+    /// How far openraft has applied. The state machine may be ahead of this.
     engine_state: AppliedState,
 }
 
 /// The data of a snapshot, on the sending or the receiving side.
 pub(crate) enum SnapshotContent {
-    /// The state machine has the snapshot's last entry. No rows are needed.
+    /// This node's state machine has already reached the snapshot's last entry, so the snapshot
+    /// needs no rows.
     Flushed,
     /// Rows to send.
     View(Box<dyn RowReader>),
@@ -145,12 +146,14 @@ impl StateMachineAdapter {
                     count
                 }
                 ApplyProgress::AlreadyInSnapshot(count) => {
-                    // That tells the proposers that their outcomes are unknown.
+                    // Dropping the responders tells the proposers that their outcomes are unknown.
                     responders.by_ref().take(count).for_each(drop);
                     count
                 }
                 ApplyProgress::Held => {
-                    // The second attempt is made at once: a sole replica has nothing to wait for.
+                    // The entries were held back. The first time, retry immediately: if this is the
+                    // group's only replica, there is no repair to wait for. From the second time
+                    // on, wait before retrying.
                     if std::mem::replace(&mut was_held, true) {
                         self.wait_for_retry(first.position.index).await?;
                     }
@@ -170,7 +173,8 @@ impl StateMachineAdapter {
 
     async fn wait_for_retry(&self, index: u64) -> Result<(), io::Error> {
         let gate = &self.state_machine.apply_gate;
-        // A group that is still starting cannot be repaired. `GroupStartup` then starts it again.
+        // A group that is still starting cannot be repaired, so fail instead of waiting.
+        // `GroupStartup` then starts the group again.
         if gate.state().is_stopped || !self.state_machine.is_running() {
             return Err(io::Error::other("cannot wait for the repair of a damaged row"));
         }
@@ -251,8 +255,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             let (state, rows) = self.state_machine.view().await.map_err(io::Error::other)?;
             (state, SnapshotContent::View(rows))
         } else {
-            // During startup openraft only needs the snapshot's log id. Committed entries may have
-            // been reapplied by then, so flush as for any other snapshot.
+            // During startup openraft needs only the snapshot's log id, not its rows. The state
+            // machine may already have reapplied committed entries, so flush it to make that log id
+            // durable, as for any other snapshot.
             (self.state_machine.flush().await.map_err(io::Error::other)?, SnapshotContent::Flushed)
         };
         Ok(Some(Snapshot { meta: Self::snapshot_meta(&state)?, snapshot }))
@@ -263,7 +268,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 pub(crate) struct SnapshotBuilder {
     state_machine: Arc<StateMachineHandle>,
     log: Arc<SharedLogState>,
-    /// What openraft had applied when it asked. It must not be told of a later state.
+    /// The state that openraft had applied when it asked for the snapshot. The snapshot must not
+    /// report a later state to openraft.
     state: AppliedState,
 }
 

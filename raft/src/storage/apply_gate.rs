@@ -1,16 +1,22 @@
 //! Holds committed entries back from the state machine while its replica is repaired.
 //!
-//! There are two reasons. An entry may need a row that is damaged; the replica is then *stalled*.
-//! And a repair compares rows with another replica, so they must not change meanwhile; it sets a
-//! *limit*. Either way the replica goes on voting and storing entries, so the group keeps its quorum.
+//! Entries are held back for two reasons:
+//!
+//! - An entry needs a row that is damaged. The replica is then *stalled*.
+//! - A repair is comparing rows with another replica, so the rows must not change. The repair sets
+//!   a *limit* on the index that may be applied.
+//!
+//! In both cases the replica goes on voting and storing entries, so the group keeps its quorum.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How often a stalled replica tries its entries again. Damage often turns out to have cost no row,
-/// and then no repair follows that would wake it.
+/// How often a stalled replica retries its entries.
+///
+/// The replica has to poll. Damage to a file often turns out not to have destroyed any row. No
+/// repair follows in that case, so nothing else would wake the replica.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -20,7 +26,7 @@ pub(crate) struct ApplyGate(watch::Sender<GateState>);
 pub(crate) struct GateState {
     /// During a repair, the first index that must not be applied.
     pub(crate) limit: Option<u64>,
-    /// Whether the next entry has met a damaged row.
+    /// Whether applying the next entry failed on a damaged row.
     pub(crate) is_stalled: bool,
     /// Whether the group has no other replica, so that no repair is possible.
     pub(crate) is_sole_replica: bool,

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use crate::Clock;
 
-/// Maximum tracked batches of each kind, persisted and applied. That takes 160 KiB for a busy
-/// group.
+/// The maximum number of persisted batches, and of applied batches, whose times are kept. For a
+/// busy group, they take 160 KiB.
 const HISTORY_BATCHES_MAX: usize = 4096;
 
 /// The timestamps of one group's recent batches.
@@ -44,8 +44,8 @@ impl EntryTimes {
         push_bounded(&mut self.batches.lock().applied, (now, last));
     }
 
-    /// Returns when the last entry of the batch that was being applied at `applied_us` became
-    /// durable.
+    /// Finds the batch that was being applied at `applied_us`, and returns the time at which its
+    /// last entry became durable.
     pub(crate) fn persisted_at(&self, applied_us: u64) -> Option<u64> {
         let batches = self.batches.lock();
         let (_, last) = batches.applied.iter().rev().find(|(since, _)| *since <= applied_us)?;

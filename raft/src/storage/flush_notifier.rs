@@ -1,8 +1,10 @@
 //! Delivers log flush notifications in batches to the openraft instances of one thread.
 //!
-//! One journal fsync covers many groups and completes on the journal's thread. If each group were
-//! woken from there separately, it would send its response before the next group was notified, so
-//! each response would need its own network frame, and so would the peers' follow-up messages.
+//! One journal fsync covers many groups and completes on the journal's thread. Suppose that this
+//! thread woke each group separately. A group would then send its response before the next group
+//! was notified. Each response would need its own network frame, and so would the peers' follow-up
+//! messages.
+//!
 //! Instead, one task on the groups' thread receives all notifications and delivers them back to
 //! back.
 
@@ -25,8 +27,8 @@ type FlushNotification = (IOFlushed<TypeConfig>, Result<(), io::Error>);
 pub(crate) struct FlushNotifier(Option<mpsc::UnboundedSender<FlushNotification>>);
 
 impl FlushNotifier {
-    /// Spawns the delivery task on `runtime`. The channel is bounded by the number of pending
-    /// journal writes.
+    /// Spawns the delivery task on `runtime`. The channel is unbounded, but never holds more
+    /// notifications than there are pending journal writes.
     pub(crate) fn start(runtime: &Handle) -> Self {
         let (sender, mut receiver) = mpsc::unbounded_channel::<FlushNotification>();
         runtime.spawn(async move {

@@ -51,8 +51,8 @@ pub(crate) struct SharedLogState {
     /// Whether the group was stopped. Its log and state may then be deleted while some of openraft's
     /// tasks still try to use them, so their errors are not fatal.
     closed: AtomicBool,
-    /// Whether the stored commit index is kept from openraft. It would apply the log up to there
-    /// while it starts, and fail if an entry needs a damaged row.
+    /// Whether to hide the stored commit index from openraft. If openraft sees that index, it
+    /// applies the log up to it during startup, and fails if an entry needs a damaged row.
     pub(crate) hides_commit_index: AtomicBool,
 }
 
@@ -106,15 +106,15 @@ impl SharedLogState {
         self.sizes.lock().total
     }
 
-    /// Resets the count of bytes since the last snapshot. The few entries that are not applied yet
-    /// are ignored.
+    /// Resets the count of bytes appended since the last snapshot. This also drops the bytes of the
+    /// few entries that are not applied yet, although the snapshot does not include them.
     pub(crate) fn snapshot_taken(&self) {
         let mut sizes = self.sizes.lock();
         sizes.at_snapshot = sizes.total;
     }
 
-    /// Returns the approximate index at which the newest `bytes` of the log start, or 0 if this
-    /// process has appended no more than that.
+    /// Returns the approximate index at which the newest `bytes` bytes of the log start. Returns 0
+    /// if this process has not appended more than `bytes` bytes.
     pub(crate) fn tail_start_index(&self, bytes: u64) -> u64 {
         self.sizes.lock().tail_start_index(bytes)
     }
@@ -141,7 +141,8 @@ impl LogSizeTracker {
 
     fn tail_start_index(&self, bytes: u64) -> u64 {
         if self.total <= bytes {
-            // The tail starts before this process did, at an unknown index, so retain everything.
+            // The tail begins at an entry that was appended before this process started. Its index
+            // is unknown, so retain everything.
             return 0;
         }
         let bytes_before = self.total - bytes;
@@ -367,9 +368,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if planted::bug(planted::Bug::VoteNotSaved) {
             return Ok(());
         }
-        // Recovery may truncate the last batch, and no peer can tell which candidate this replica
-        // voted for. So a vote in an election is written in two batches. A committed vote only
-        // records the winner, so one copy is enough.
+        // The journal's recovery may truncate the last batch. If that batch held a vote, no peer
+        // could tell this replica which candidate it voted for. So a vote in an election is written
+        // twice, in two separate batches. A committed vote only records the winner, so one copy is
+        // enough.
         let copies = if vote.committed { 1 } else { 2 };
         for _ in 0..copies {
             let (done, durable) = oneshot::channel();
@@ -428,8 +430,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let after = last.map(|id| id.index);
         let first = after.map_or(0, |index| index + 1);
-        // Applied entries are committed and must never be truncated. A leader that lacks one has
-        // lost it to disk corruption.
+        // Applied entries are committed and must never be truncated. If the leader asks for that,
+        // it lacks a committed entry, which it must have lost to disk corruption.
         if self.shared.is_durable(first) {
             let reason = format!(
                 "refusing to truncate: entry {first} is applied here, but the leader does not \

@@ -76,7 +76,8 @@ mod tests {
         let closed = |view: &mut oneshot::Receiver<StateView>| {
             matches!(view.try_recv(), Err(oneshot::error::TryRecvError::Closed))
         };
-        // The sender for exactly this index was returned, and dropped above without sending a view.
+        // The sender of `exact` is closed too: `take_due` returned it, and the test dropped it
+        // above without sending a view.
         assert!(closed(&mut early) && closed(&mut exact) && !closed(&mut later));
     }
 

@@ -12,7 +12,7 @@ use crate::FatalError;
 /// storage.
 pub type FlushFn = Arc<dyn Fn() -> Result<(), FatalError> + Send + Sync>;
 
-/// Selects some of the encoded commands. It must tolerate bytes that are not a valid command.
+/// A predicate on encoded commands. It must tolerate bytes that are not a valid command.
 pub type CommandFilter = fn(&[u8]) -> bool;
 
 /// A log id: the index of an entry and the `(term, node)` of the leader that appended it.
@@ -41,7 +41,7 @@ pub struct AppliedState {
 /// The payload of a committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommittedPayload {
-    /// An encoded `proto::log::Commands` with commands for the state machine.
+    /// An encoded `proto::log::Entry` with commands for the state machine.
     Commands(Bytes),
     /// A membership change. The state machine only records it as applied.
     Membership(Bytes),
@@ -67,8 +67,8 @@ pub struct CommittedEntry {
 /// Methods may block on storage: slow calls are made on a blocking thread. They are never called
 /// concurrently.
 pub trait StateMachine: Send + 'static {
-    /// Selects the commands that are still accepted when disk space is low, because they free or end
-    /// something, or are rare and small.
+    /// Returns the filter for commands that are still accepted when disk space is low: those that
+    /// free or end something, and those that are rare and small.
     fn uses_reserve(&self) -> CommandFilter {
         |_| false
     }
@@ -101,9 +101,11 @@ pub trait StateMachine: Send + 'static {
     /// disk failure or a violation of determinism, and the process stops.
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError>;
 
-    /// Like `apply`, but leaves out the commands that need a lost row. It is called after such an
-    /// error if the group has no other replica. Nothing could repair the row then, and waiting for
-    /// it would stop all other commands too.
+    /// Like `apply`, but skips the commands that need a lost row.
+    ///
+    /// It is called after `apply` has failed on a damaged row, if the group has no other replica.
+    /// Nothing could repair the row in that case, and waiting for a repair would block all other
+    /// commands too.
     ///
     /// # Errors
     /// As [`StateMachine::apply`].
@@ -114,8 +116,10 @@ pub trait StateMachine: Send + 'static {
         self.apply(entries)
     }
 
-    /// Like `apply`, on a thread that also sends heartbeats. Returns `None` if it stopped early
-    /// because the rest may take long. The next call is then `finish_apply`, on a blocking thread.
+    /// Like `apply`, but called on a thread that also sends heartbeats, so it must not take long.
+    ///
+    /// Returns `None` if it stopped early because the remaining work may take long. The next call
+    /// is then `finish_apply`, on a blocking thread.
     ///
     /// # Errors
     /// As [`StateMachine::apply`].
@@ -126,7 +130,8 @@ pub trait StateMachine: Send + 'static {
         self.apply(entries).map(Some)
     }
 
-    /// Applies what `start_apply` has left, and returns the outcomes of all its entries.
+    /// Applies the entries that `start_apply` did not finish. Returns the outcomes of all entries
+    /// that were passed to `start_apply`.
     ///
     /// # Errors
     /// As [`StateMachine::apply`].
@@ -159,9 +164,11 @@ pub trait StateMachine: Send + 'static {
     /// Only on a disk failure.
     fn stage(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), FatalError>;
 
-    /// Makes the snapshot partial, and adds to the key ranges that it replaces. All other rows stay
-    /// as they are. It is called only if a [view](Self::view) [is a
-    /// checkpoint](RowReader::take_checkpoint), and first before any rows are staged.
+    /// Marks the staged snapshot as partial, and adds to the key ranges that it replaces. All rows
+    /// outside those ranges stay as they are.
+    ///
+    /// It is called only if the state machine's [view](Self::view) [is a
+    /// checkpoint](RowReader::take_checkpoint). The first call comes before any rows are staged.
     ///
     /// # Errors
     /// Only on a disk failure.
@@ -169,8 +176,8 @@ pub trait StateMachine: Send + 'static {
         Err(FatalError::new("this state machine installs only whole snapshots"))
     }
 
-    /// Returns whether the staged snapshot, which is complete, may be installed. If not, the sender
-    /// is refused and may try again with a newer one.
+    /// Returns whether the completely staged snapshot may be installed. If not, the transfer is
+    /// refused, and the sender may try again with a newer snapshot.
     ///
     /// # Errors
     /// Only if the tables cannot be read.
@@ -181,14 +188,14 @@ pub trait StateMachine: Send + 'static {
     /// Atomically and durably replaces the state with the staged rows and `applied`. After a crash,
     /// the installation either rolls forward or leaves the old state.
     ///
-    /// The snapshot may be of the entry that was applied last, if it repairs the state.
+    /// A snapshot that repairs the state may be at the same position as the last applied entry.
     ///
     /// # Errors
     /// Only on a disk failure, or on damage before the old state was changed.
     fn install(&mut self, applied: AppliedState) -> Result<(), FatalError>;
 
-    /// Passes the term in which this replica is the leader, or `None` if it is not. A hint for
-    /// leader-only work.
+    /// Tells the state machine the term in which this replica is the leader, or `None` if it is not
+    /// the leader. This is a hint for work that only the leader does.
     fn set_leader_term(&mut self, term: Option<u64>);
 }
 
@@ -201,8 +208,8 @@ pub trait RowReader: Send + 'static {
     /// Only if the tables cannot be read.
     fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<(Bytes, Bytes)>>, FatalError>;
 
-    /// Hands over all rows as a checkpoint of the tables, if the view is one and has not been read.
-    /// This reader is empty afterwards.
+    /// Takes the rows out of this reader as a checkpoint of the tables, leaving the reader empty.
+    /// Returns `None` if the view is not a checkpoint or has already been read.
     fn take_checkpoint(&mut self) -> Option<PendingCheckpoint> {
         None
     }

@@ -31,7 +31,8 @@ use crate::{
     StateMachine, codec,
 };
 
-/// A state machine that is poisoned by its first panic, or error other than damage.
+/// Wraps a state machine and poisons it, so that all later calls fail, after its first panic or
+/// error. An error about a damaged row does not poison it.
 struct GuardedStateMachine {
     machine: Box<dyn StateMachine>,
     is_intact: bool,
@@ -67,8 +68,8 @@ pub(crate) struct StateMachineHandle {
     applied_next: watch::Sender<u64>,
     log: Arc<SharedLogState>,
     fatal_latch: FatalLatch,
-    /// Whether openraft has finished starting. From then on, a requested snapshot needs a view of
-    /// the rows.
+    /// Whether openraft has finished starting. During startup it needs only a snapshot's log id;
+    /// afterwards, a snapshot that it requests must include a view of the rows.
     running: AtomicBool,
     staging: Mutex<SnapshotStaging>,
     pub(crate) apply_gate: ApplyGate,
@@ -80,13 +81,15 @@ pub(crate) struct StateMachineHandle {
     pub(crate) pending_views: PendingViews,
 }
 
-/// What became of the first of some committed entries.
+/// The result of trying to apply a list of committed entries. Each variant describes only the first
+/// entries of the list; the rest may still have to be applied.
 pub(crate) enum ApplyProgress {
-    /// Some were applied, with these outcomes.
+    /// The first entries were applied, with these outcomes.
     Applied(Vec<Vec<Bytes>>),
-    /// This many were part of a snapshot that has been installed. Their outcomes are unknown.
+    /// This many entries were skipped, because an installed snapshot already includes them. Their
+    /// outcomes are unknown.
     AlreadyInSnapshot(usize),
-    /// The [`ApplyGate`] holds them back.
+    /// The [`ApplyGate`] holds the entries back, so none was applied.
     Held,
 }
 
@@ -169,7 +172,7 @@ impl StateMachineHandle {
         self.run_blocking(move || guarded.with(operation)).await
     }
 
-    /// Applies as many of `entries` as the gate admits. There must be at least one.
+    /// Applies as many of `entries` as the gate admits. `entries` must not be empty.
     pub(crate) async fn apply(
         self: &Arc<Self>,
         entries: &[CommittedEntry],
@@ -190,7 +193,8 @@ impl StateMachineHandle {
         let Some(last) = entries.last() else { return Ok(ApplyProgress::Held) };
         self.log.times.record_applying(last.position.index);
         let skips_lost_rows = gate.is_stalled && gate.is_sole_replica;
-        // The lock is held until the applied state is recorded, so that no snapshot comes between.
+        // The lock is held until the applied state is recorded, so that no snapshot is installed in
+        // between.
         let (_guarded, result) =
             self.apply_locked(guarded, entries.to_vec(), skips_lost_rows).await?;
         let is_stalled = result.as_ref().is_err_and(FatalError::is_damage);
@@ -214,8 +218,11 @@ impl StateMachineHandle {
         Ok(ApplyProgress::Applied(outcomes))
     }
 
-    /// Applies entries, on the current thread until the state machine expects to block or to take
-    /// long. Peers declare a node dead whose thread is silent for a fraction of a second.
+    /// Applies entries on the current thread, and moves to a blocking thread once the state machine
+    /// expects to block or to take long.
+    ///
+    /// The current thread must stay responsive, because peers declare a node dead if its thread
+    /// sends nothing for a fraction of a second.
     async fn apply_locked(
         self: &Arc<Self>,
         mut guarded: MachineGuard,
@@ -318,8 +325,8 @@ impl StateMachineHandle {
         Ok(state)
     }
 
-    /// Returns a view of the applied state. It need not be flushed, because it is committed and the
-    /// view causes no purge.
+    /// Returns a view of the applied state. The state need not be flushed first: it is committed,
+    /// and taking a view does not cause the log to be purged.
     pub(crate) async fn view(self: &Arc<Self>) -> Result<StateView, FatalError> {
         self.with_blocking(|machine| Ok((machine.applied_state()?, machine.view()?))).await
     }
@@ -428,7 +435,8 @@ impl StateMachineHandle {
     pub(crate) fn pause_staging(&self, staging_id: u64, from: NodeId, last: LogId, rows: u64) {
         let mut staging = self.staging.lock();
         if staging.staging_id == staging_id {
-            // Repeated parts may finish out of order.
+            // A part that was sent more than once may finish after a later part, so never lower the
+            // row count.
             let before = staging.progress.map_or(0, |(.., rows)| rows);
             staging.progress = Some((from, last, rows.max(before)));
         }
@@ -460,7 +468,7 @@ impl StateMachineHandle {
         staging_id: u64,
         header: &SnapshotHeader,
     ) -> Result<bool, Error> {
-        // From here on, no newer transfer may touch the staged rows.
+        // Take the install lock, so that no newer transfer can change the staged rows from here on.
         let _guard = self.install_lock.lock().await;
         self.check_staging(staging_id)?;
         let state = to_applied_state(position(&header.last), &header.membership);

@@ -123,7 +123,8 @@ async fn one_intact_replica_restores_two_with_lost_tables() {
     }
     cluster.lose_tables(NodeId(1));
     cluster.lose_tables(NodeId(2));
-    // There is no leader, but what node 3 has applied is committed anyway.
+    // Nodes 1 and 2 must get their state from node 3 while the group has no leader. That is safe,
+    // because everything that node 3 has applied is committed.
     for node in [NodeId(3), NodeId(1), NodeId(2)] {
         cluster.boot(node).await;
     }
@@ -152,7 +153,8 @@ async fn diverged_replica_is_repaired_when_idle_and_under_load() {
     cluster.wait_converged(&ALL_NODES, GROUP, 50).await;
     let followers = followers(&cluster).await;
 
-    // The group is idle, so the leader has no entry that this follower lacks.
+    // First repair a follower while the group is idle. The leader then has no entry that this
+    // follower lacks.
     corrupt_row(&cluster, followers[0]);
     cluster.group(followers[0], GROUP).repair().await.expect("another replica has the rows");
     cluster.wait_converged(&ALL_NODES, GROUP, 50).await;

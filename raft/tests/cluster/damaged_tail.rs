@@ -22,7 +22,7 @@ const C: NodeId = NodeId(3);
 const SEGMENT: &str = "00000001.segment";
 const BATCH_MAGIC: &[u8] = b"BNYS";
 
-/// Short enough for openraft's own election timer to fire during a wait.
+/// Configures timers so short that openraft's own election timer fires while a test waits.
 fn short_timers(config: &mut Config) {
     config.heartbeat_interval = Duration::from_millis(250);
     config.election_timeout_min = Duration::from_millis(1000);
@@ -34,7 +34,8 @@ async fn crash_and_damage(cluster: &mut Cluster, node: NodeId, offset: usize) {
     let bytes = cluster.disk(node).contents(SEGMENT).expect("the first segment");
     cluster.kill(node).await;
     cluster.lose_power(node, 0);
-    // A clean shutdown writes one more batch. Undo that, because a crash would not.
+    // `kill` shuts the node down cleanly, which writes one more journal batch. A crash would not,
+    // so restore the earlier contents of the file.
     let file = cluster.disk(node).open(SEGMENT).expect("the first segment");
     file.write_at(&bytes, 0).and_then(|()| file.sync_data()).expect("writable");
     let batch = bytes.windows(4).rposition(|window| window == BATCH_MAGIC).expect("a batch");
@@ -42,7 +43,8 @@ async fn crash_and_damage(cluster: &mut Cluster, node: NodeId, offset: usize) {
     cluster.report_down(node);
 }
 
-/// Starts a node. Its failure detector and those of the others learn who is running.
+/// Starts a node, and tells its failure detector and those of the other nodes which nodes are
+/// running.
 async fn restart(cluster: &mut Cluster, node: NodeId) {
     cluster.boot(node).await;
     for other in ALL_NODES.into_iter().filter(|other| *other != node) {
@@ -73,7 +75,8 @@ async fn assert_recovers(cluster: &Cluster, expected: &[&'static str]) {
 
 #[tokio::test(start_paused = true)]
 async fn replica_with_damaged_tail_elects_no_leader_lacking_its_entries() {
-    // The batch's magic number, its length, and its first record.
+    // These offsets damage the batch's magic number, its length, and its first record,
+    // respectively.
     for offset in [0, 5, 60] {
         let mut cluster = committed_without_c(short_timers).await;
         cluster.kill(A).await;
@@ -101,7 +104,8 @@ async fn a_leader_refills_a_damaged_tail_while_another_voter_is_down() {
     restart(&mut cluster, B).await;
     assert_recovers(&cluster, &["before", "acknowledged"]).await;
     assert_eq!(cluster.group(A, GROUP).status().term, term, "without an election");
-    // B now holds the only copy, and is trusted after a restart.
+    // With A down, B holds the only copy of the acknowledged entry. B is no longer suspect, so the
+    // group trusts its log after a restart.
     cluster.kill(A).await;
     cluster.kill(B).await;
     restart(&mut cluster, B).await;
@@ -167,9 +171,12 @@ async fn sole_voter_continues_only_if_its_learner_has_no_lost_entry() {
     }
 }
 
-/// Has `candidate` ask B for its vote in `term`, overriding any lease, and returns B's answer.
+/// Sends B a vote request from `candidate` for `term` that overrides any leader lease, and returns
+/// B's answer.
 async fn request_vote(cluster: &Cluster, candidate: NodeId, term: u64) -> peer::VoteResponse {
-    // A refusal names the leader that holds the lease.
+    // Send two requests. If B refuses the first, its response names the leader that holds the
+    // lease. The second request claims to be part of a leadership transfer from that leader, which
+    // overrides the lease.
     let leader = send_vote_request(cluster, candidate, term, None).await.vote;
     send_vote_request(cluster, candidate, term, leader).await
 }

@@ -145,7 +145,9 @@ async fn isolated_leader_acknowledges_nothing_and_majority_continues() {
         .await;
     let waiting = group.submit("waiting".into()).expect("the first has not timed out");
     assert_eq!(orphan.await, Err(ProposeError::Unknown), "it was appended and not committed");
-    // It waits for the first, unless the only commit so far was slow enough for entries to overlap.
+    // The second command normally stays queued behind the first, and fails with `Unavailable`. But
+    // if the test's only commit so far was very slow, the queue allows several entries in flight.
+    // The second command is then appended too, and fails with `Unknown`.
     let outcome = waiting.await;
     let was_appended = group.status().last_index > before.map(|index| index + 1);
     let expected = if was_appended { ProposeError::Unknown } else { ProposeError::Unavailable };
@@ -203,15 +205,16 @@ async fn isolated_node_does_not_increase_its_term() {
     let isolated = others(leader)[0];
     cluster.isolate(isolated);
     let calls = cluster.network.calls();
-    // Wait for several failed pre-votes: more RPCs than the two connected nodes alone would send.
+    // Wait until the isolated node has tried several pre-votes. This shows as more RPCs than the
+    // two connected nodes would send by themselves.
     eventually("timers fire", || async { cluster.network.calls() > calls + 60 }).await;
     assert_eq!(
         cluster.group(isolated, GROUP).status().term,
         term,
         "pre-votes do not increase the term"
     );
-    // With timers this short, a stall of the host may have caused an election between the other
-    // two.
+    // Look up the leader again. With timers this short, a pause of the test machine may have caused
+    // an election between the two connected nodes.
     let leader = cluster.leader_among(&others(isolated), GROUP).await;
     let term = cluster.group(leader, GROUP).status().term;
     cluster.network.heal();
@@ -270,7 +273,8 @@ async fn leader_does_not_transfer_to_a_disconnected_node() {
     let (mut cluster, leader) = stable_cluster().await;
     let term = cluster.group(leader, GROUP).status().term;
     let to = others(leader)[0];
-    // The failure detector still considers it alive.
+    // Kill the transfer target without telling the failure detector, which still considers it
+    // alive.
     cluster.kill(to).await;
     let refused = cluster.group(leader, GROUP).transfer_leader(to).await;
     assert!(matches!(refused, Err(Error::NotReady(_))), "{refused:?}");

@@ -20,14 +20,17 @@ const GROUP: GroupId = GroupId(1);
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Long enough for any proposal that is going to complete.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The size of an unrelated file on the disk. A disk this small has half of its capacity as the
-/// reserve, and some commands may use half of that.
+/// The size of an unrelated file that takes up space on the disk.
+///
+/// On a disk this small, the space that is held in reserve is half of the capacity. Some commands
+/// may use half of that reserve.
 const FILLER_BYTES: u64 = 8 << 20;
-/// Free space that is less than half of such a disk's reserve.
+/// An amount of free space that counts as critically low, because it is less than half of the test
+/// disk's reserve.
 const CRITICAL_FREE_BYTES: u64 = 1 << 20;
 
-/// Transfers leadership back almost immediately, so that a test quickly sees when that does not
-/// happen.
+/// Configures leadership to return to the preferred leader almost immediately, so that a test
+/// quickly notices when it does not return.
 fn fast_rebalance(config: &mut Config) {
     config.rebalance_delay = Duration::from_millis(50);
 }
@@ -51,7 +54,8 @@ fn set_free_space(cluster: &Cluster, node: NodeId, free: u64) {
 /// Returns whether `command` is rejected for lack of disk space.
 async fn is_rejected(cluster: &Cluster, command: &'static str) -> bool {
     let leader = cluster.leader(GROUP).await;
-    // A command that was admitted just before the disk filled up waits for space.
+    // Use a timeout: a command that was admitted just before the disk filled up is not rejected,
+    // but waits for space.
     let result =
         timeout(PROPOSE_TIMEOUT, cluster.group(leader, GROUP).propose(command.into())).await;
     matches!(result, Ok(Err(ProposeError::LowDiskSpace { .. })))
@@ -80,7 +84,8 @@ async fn one_full_disk_stops_neither_the_cluster_nor_its_node() {
         }
     };
     timeout(DEADLINE, stepped_down).await.expect("the full node gives up leadership in time");
-    // Write more than its existing segments can hold. A failed append would be fatal.
+    // Write more than the full node's existing journal segments can hold. That node must reject the
+    // entries, because a failed append would be fatal.
     let long = "long ".repeat(4_000);
     for _ in 0..60 {
         cluster.write(GROUP, &long).await;
@@ -95,8 +100,8 @@ async fn one_full_disk_stops_neither_the_cluster_nor_its_node() {
         cluster.group(full, GROUP).status().voters.contains(&full),
         "the full node is still a voter"
     );
-    // With free space it catches up immediately, but does not regain leadership yet: the space may
-    // be used again by the next compaction.
+    // Once the node has free space again, it catches up immediately. It does not regain leadership
+    // yet, because the next compaction may use up the space again.
     cluster.disk(full).set_capacity(u64::MAX);
     cluster.wait_converged(&ALL_NODES, GROUP, committed).await;
     let deadline = Instant::now() + Duration::from_secs(1);

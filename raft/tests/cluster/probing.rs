@@ -1,4 +1,5 @@
-//! A leader searches for the end of a follower's log by sending entries that may be rejected.
+//! Tests probing, in which a leader searches for the end of a follower's log by sending entries
+//! that may be rejected.
 
 use std::time::Duration;
 
@@ -9,9 +10,11 @@ use tokio::time::Instant;
 
 use crate::harness::Cluster;
 
-/// Regression test: the follower used to wait for the rejected entry to be applied. With a short
-/// heartbeat interval the request timed out first, so the leader repeated it forever (simulator
-/// seeds 718 and 851).
+/// Regression test: a follower that rejected an entry used to wait for that entry to be applied
+/// before it responded.
+///
+/// With a short heartbeat interval, the request timed out before the response came, so the leader
+/// repeated it forever (simulator seeds 718 and 851).
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_is_far_behind_rejects_entries_without_waiting() {
     let group = GroupId(1);

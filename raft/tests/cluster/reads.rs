@@ -31,8 +31,8 @@ async fn isolated_leader_does_not_serve_stale_reads() {
     let old = cluster.leader(GROUP).await;
     let others: Vec<_> = ALL_NODES.into_iter().filter(|other| *other != old).collect();
     cluster.isolate(old);
-    // The old leader's failure detector has noticed nothing, so only the quorum check can stop the
-    // read.
+    // Tell only the other nodes that the old leader is down. The old leader's own failure detector
+    // notices nothing, so only the quorum check can stop it from serving the read.
     others.iter().for_each(|other| cluster.set_liveness(*other, old, false));
     let leader = cluster.leader_among(&others, GROUP).await;
     cluster.group(leader, GROUP).propose("after".into()).await.expect("the majority commits");

@@ -205,7 +205,8 @@ async fn new_leader_completes_an_interrupted_membership_change() {
     let old = cluster.leader(GROUP).await;
     let others = FIVE_NODES.into_iter().filter(|id| *id != old).collect::<Vec<_>>();
     let mut history = WriteHistory::default();
-    // Adding a learner commits without it, and the leader promotes only learners that have answered.
+    // The change that adds a learner can commit before that learner has answered. The leader
+    // promotes only learners that have answered, so wait for all of them.
     eventually("the leader knows the progress of every replica", || async {
         cluster.group(old, GROUP).replication_lag().len() == FIVE_NODES.len()
     })

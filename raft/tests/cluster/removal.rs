@@ -35,7 +35,7 @@ async fn four_voters() -> Cluster {
     cluster
 }
 
-/// Removes [`MOVING`] from the group and returns the proof.
+/// Removes [`MOVING`] from the group, and returns the log position that proves its removal.
 async fn remove(cluster: &Cluster) -> Position {
     cluster.change_membership(GROUP, &membership(&[1, 2, 3], &[])).await;
     leader(cluster).await.removal_position(MOVING).await.expect("the removal is committed")
@@ -92,7 +92,8 @@ async fn removed_replica_takes_no_part_until_it_returns_with_a_snapshot() {
     raft.discard_log(GROUP, removed_at).await.expect("the removal covers the log");
     leader(&cluster).await.propose("without it".into()).await.expect("three voters commit");
 
-    // No replica sends a snapshot to a node that is not a member, so this start must be cancelled.
+    // This start waits for a snapshot, but no replica sends one to a node that is not a member. So
+    // the start never finishes unless it is cancelled.
     let (_, start) = start_empty(&cluster, StartMode::Join);
     sleep(Duration::from_millis(100)).await;
     assert!(raft.group(GROUP).is_none(), "an empty replica would vote for any candidate");

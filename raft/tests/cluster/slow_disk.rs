@@ -11,8 +11,8 @@ const SLOW_FSYNC: Duration = Duration::from_millis(150);
 /// How quickly a slow node must give up leadership.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Transfers leadership back almost immediately, so that a test quickly sees when that does not
-/// happen.
+/// Configures leadership to return to the preferred leader almost immediately, so that a test
+/// quickly notices when it does not return.
 fn fast_rebalance(config: &mut Config) {
     config.rebalance_delay = Duration::from_millis(50);
 }
@@ -80,8 +80,8 @@ async fn leadership_is_stable_when_all_disks_are_slow() {
         all.iter().all(|node| cluster.raft(*node).health().slow_disk)
     })
     .await;
-    // The first node that became slow may still be transferring leadership to nodes that were not
-    // slow yet.
+    // Wait for leadership to settle. The node that became slow first may still be transferring
+    // leadership to nodes that were not slow at that time.
     let terms = || groups().map(|group| cluster.group(all[0], group).status().term);
     eventually("no leader changes for a second", || async {
         let before: Vec<u64> = terms().collect();

@@ -200,7 +200,8 @@ async fn broken_connection_resends_only_one_snapshot_part() {
 #[tokio::test]
 async fn lost_final_response_does_not_restart_the_snapshot() {
     let (transfers, baseline) = catch_up_by_snapshot(|_| ()).await;
-    // The last part starts after chunk 101.
+    // Lose the response to the last part of the snapshot. Chunk 102 belongs to that part, which
+    // starts after chunk 101.
     let (repeated, chunks) = catch_up_by_snapshot(|network| network.lose_response_at(102)).await;
     assert!(repeated > transfers, "the last part was not retried: {repeated} transfers");
     assert!(chunks < baseline + 40, "{chunks} chunks instead of {baseline}");
@@ -223,7 +224,8 @@ async fn disconnect_during_long_install_resends_one_part_and_waits() {
     .await;
     let transfers = cluster.network.snapshots();
     let baseline = cluster.network.chunks();
-    // After this write, a restarted transfer would send a newer snapshot.
+    // Write another entry. If the transfer were restarted instead of resumed, it would now send a
+    // newer snapshot.
     cluster.write(GROUP, "meanwhile").await;
     sleep(LONG_INSTALL).await;
     cluster.network.disconnect_transfers();

@@ -83,7 +83,8 @@ async fn crash_during_child_startup_loses_nothing() {
     }
     cluster.write(CHILD, "after").await;
     let list = cluster.wait_converged(&ALL_NODES, CHILD, 3).await;
-    // Lose power after the first entries: starting the group has flushed the split state.
+    // Lose power after the first entries. The split state survives, because starting the group
+    // flushed it.
     for node in ALL_NODES {
         cluster.kill(node).await;
         cluster.lose_power(node, node.0);
@@ -95,7 +96,8 @@ async fn crash_during_child_startup_loses_nothing() {
     cluster.stop().await;
 }
 
-/// The child has the parent's members, and two of the three are permanently lost.
+/// The child group has not started yet and has the same three members as its parent. Two of them
+/// are permanently lost.
 #[tokio::test]
 async fn unstarted_child_is_recovered_on_a_single_survivor() {
     let (mut cluster, split_state) = cluster_with_split_state().await;

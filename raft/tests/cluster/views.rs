@@ -36,8 +36,8 @@ async fn replicas_return_identical_views_at_an_index_under_load() {
     let leader = cluster.leader(GROUP).await;
     let last = cluster.group(leader, GROUP).status().last_index.expect("something was written");
     let index = last + 40;
-    // One follower is isolated until all writes are done, so that its apply batches would span the
-    // requested index.
+    // Isolate one follower until all writes are done. It then applies the entries in large batches,
+    // and has to end a batch early to provide the view at the requested index.
     let isolated = ALL_NODES.into_iter().rfind(|node| *node != leader).expect("there are three");
     cluster.isolate(isolated);
     cluster.report_down(isolated);

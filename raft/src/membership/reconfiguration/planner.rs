@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::NodeId;
 
-/// The maximum lag, in entries, at which a replica may become a voter or the leader. Less than one
-/// round of a busy group.
+/// The maximum lag, in entries, at which a replica may become a voter or the leader. This is less
+/// than a busy group appends in one replication round.
 pub(crate) const CAUGHT_UP_LAG_MAX: u64 = 64;
 
 type NodeSet = BTreeSet<NodeId>;
@@ -58,8 +58,9 @@ impl MembershipState {
     pub(crate) fn next_step(&self, target: &TargetMembership) -> MembershipStep {
         assert!(!target.voters.is_empty(), "the target membership has no voters");
         if let [before, after] = self.voter_sets.as_slice() {
-            // Roll back if the target is the old set, which may be the only one that is still
-            // alive.
+            // The group is in joint consensus. If the target is the old voter set, roll the change
+            // back, because the old set may be the only one that is still alive. Otherwise complete
+            // the change.
             let to = if *before == target.voters { before } else { after };
             return self
                 .transfer_if_leader_excluded(to)
@@ -181,7 +182,8 @@ mod tests {
             MembershipStep::AwaitReachable(nodes(&[4]))
         );
         state.alive = nodes(&[1, 4]);
-        // Node 4 is alive, but without 2 and 3 it is only one of three voters.
+        // Node 4 is alive, but nodes 2 and 3 are not. Node 4 alone is not a quorum of the three
+        // target voters.
         assert_eq!(
             state.next_step(&target(&[2, 3, 4], &[1, 5])),
             MembershipStep::AwaitReachable(nodes(&[2, 3]))
@@ -196,8 +198,8 @@ mod tests {
             state.next_step(&target(&[2, 3, 4], &[1])),
             MembershipStep::TransferLeader(NodeId(3))
         );
-        // No target voter votes yet: they are added next to the leader, which then transfers
-        // leadership.
+        // None of the target voters is a voter yet. They first become voters alongside the leader,
+        // which then transfers leadership.
         assert_eq!(
             healthy_state(&[&[1]], &[2]).next_step(&target(&[2], &[1])),
             MembershipStep::SetVoters(nodes(&[1, 2]))
@@ -206,7 +208,7 @@ mod tests {
             healthy_state(&[&[1, 2]], &[]).next_step(&target(&[2], &[1])),
             MembershipStep::TransferLeader(NodeId(2))
         );
-        // The leader has already lost its vote.
+        // The leader (node 1) is already only a learner, so it only has to transfer leadership.
         assert_eq!(
             healthy_state(&[&[2, 3, 4]], &[1]).next_step(&target(&[2, 3, 4], &[1])),
             MembershipStep::TransferLeader(NodeId(2))
@@ -222,7 +224,8 @@ mod tests {
             joint.next_step(&target(&[1, 2, 3], &[])),
             MembershipStep::SetVoters(nodes(&[1, 2, 3]))
         );
-        // A different target waits until this change is complete.
+        // Even if the target is a third voter set, the joint change that is in progress is
+        // completed first.
         assert_eq!(joint.next_step(&target(&[1, 2, 4], &[])), complete);
     }
 

@@ -17,7 +17,8 @@ pub(super) enum EntryResult {
 impl EntryResult {
     pub(super) fn from_write_result(result: Option<WriteResult>) -> Self {
         match result {
-            // openraft has stopped, or a repair has brought the effects of the entry without applying it.
+            // openraft returned no result. Either it has stopped, or this replica skipped the entry
+            // because a repair installed state that already includes the entry's effects.
             None => Self::Failed(ProposeError::Unknown),
             Some(Ok(response)) => Self::Applied(response.data.0),
             // openraft guarantees that it returns this error only before appending the entry.

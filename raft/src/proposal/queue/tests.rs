@@ -73,8 +73,8 @@ fn decode_commands(data: &EntryData) -> Vec<Bytes> {
     proto::decode_entry(data.0.clone()).expect("a valid entry").commands
 }
 
-/// Completes the oldest in-flight entry, with each command as its own outcome. Returns the
-/// commands.
+/// Completes the oldest entry in flight, and returns its commands. The outcome of each command is a
+/// copy of the command's own bytes.
 fn complete_entry(proposed: &ProposedEntries) -> Vec<Bytes> {
     let (_, data, done) = proposed.lock().pop_front().expect("an entry is in flight");
     let commands = decode_commands(&data);
@@ -125,7 +125,7 @@ async fn deferrable_command_waits_for_another_only_in_a_busy_group() {
     assert!(entry_after("receipt 2", moment).await.is_empty());
     assert_eq!(entry_after("c", moment).await, ["receipt 2", "c"]);
 
-    // A later one does not extend the wait.
+    // A later deferrable command does not extend the wait.
     assert!(entry_after("receipt 3", DEFERRAL_MAX - moment).await.is_empty());
     assert_eq!(entry_after("receipt 4", 2 * moment).await, ["receipt 3", "receipt 4"]);
 

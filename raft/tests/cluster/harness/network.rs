@@ -35,7 +35,7 @@ struct NetworkState {
     calls: u64,
     /// The number of requests that wanted no response.
     one_way_requests: u64,
-    /// Whether such requests are lost.
+    /// Whether requests that want no response are dropped.
     drops_one_way: bool,
     /// The number of snapshot transfers to running groups. Each part counts as one.
     snapshots: u64,
@@ -49,9 +49,9 @@ struct NetworkState {
     breaks_at: Option<u64>,
     /// The transfer that carries the chunk with this number is delivered, but its response is lost.
     lose_response_at: Option<u64>,
-    /// Fails all transfers that are waiting for a response with a lost connection.
+    /// When notified, every transfer that is waiting for a response fails with a lost connection.
     disconnect: Arc<Notify>,
-    /// All peers appear healthy.
+    /// If set, nodes do not see their peers' health reports, so all peers appear healthy.
     health_hidden: bool,
     /// The number of requests rejected because of a full disk.
     disk_full_rejections: u64,

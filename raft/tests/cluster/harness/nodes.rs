@@ -25,7 +25,7 @@ use super::{
 
 pub(crate) const ALL_NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// Small, so that the tests go through several segments.
+/// The size of a journal segment. It is small, so that the tests fill several segments.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
 
 /// A clock that advances by one millisecond on each call.
@@ -155,8 +155,8 @@ impl Cluster {
         self.nodes.insert(id, node);
     }
 
-    /// Steps the current leader until the group has the `target` membership, across any leader
-    /// changes.
+    /// Asks the current leader to take membership steps until the group has the `target`
+    /// membership. Continues with the new leader if leadership changes.
     pub(crate) async fn change_membership(&self, group: GroupId, target: &TargetMembership) {
         let reached = || async {
             let leads = |id: &NodeId| self.group(*id, group).status().is_leader;

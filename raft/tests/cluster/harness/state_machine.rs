@@ -69,7 +69,8 @@ impl ListStore {
     fn wait_at_gate(&self, point: BlockPoint) {
         let gate = self.gates.lock().expect("not poisoned").remove(&point);
         if let Some(gate) = gate {
-            // Returns an error when the sender is dropped.
+            // The wait ends with an error when the test drops the sender. That is the signal to
+            // continue.
             let _ = gate.recv_timeout(BLOCK_TIMEOUT);
         }
     }
