@@ -106,7 +106,8 @@ fn serve() {
         println!("{}", handle.address());
         println!("{}END", ca.certificate_pem());
         std::io::stdout().flush().unwrap();
-        // Exit when the parent does: it holds the other end of stdin.
+        // Exit when the parent process does. The parent holds the other end of stdin, so stdin
+        // closes when it exits.
         tokio::task::spawn_blocking(|| std::io::stdin().lines().count()).await.unwrap();
         stop.cancel();
         handle.stopped().await;

@@ -2,10 +2,12 @@
 //! one it evicts when it is full (decision 0053).
 //!
 //! A connection is counted from its first packet, before any cryptography is spent on it, until its
-//! last task ends. A full listener makes room by evicting an unauthenticated connection: the oldest
-//! of the address that has the most. Authentication protects a connection, but only a fixed number
-//! per account. An account's further connections are *surplus* and can still be evicted, and beyond
-//! a cap they are refused.
+//! last task ends. A full listener makes room by evicting an unauthenticated connection: it picks
+//! the address with the most such connections, and evicts that address's oldest one.
+//!
+//! Authenticating protects a connection from eviction, but each account has only a fixed number of
+//! protected connections. Its further connections are *surplus* and can still be evicted. Beyond a
+//! cap per account, they are refused.
 
 use std::{
     cmp::Reverse,
@@ -20,17 +22,25 @@ use proto::problem::{Problem, ProblemCode};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Evicted connections that may still hold their descriptor before the listener stops accepting.
+/// How many evicted connections may still hold their file descriptor. Beyond that, the listener
+/// pauses accepting new connections.
 const CLOSING_MAX: usize = 16;
-/// Connections of one account that are protected from eviction: three for each of its devices.
+/// The maximum number of connections of one account that are protected from eviction. It allows
+/// three for each of the account's devices.
 const PROTECTED_PER_ACCOUNT_MAX: usize = 32;
-/// Connections of one account in all. Each has buffers outside the memory budget.
+/// The maximum number of connections of one account. It is limited because each connection has
+/// buffers that the memory budget does not cover.
 const PER_ACCOUNT_MAX: usize = 128;
-/// At that cap, a surplus connection that has shown no credential for this long gives way to a new
-/// one. Otherwise dead connections, or those of a revoked session, would lock the account out.
+/// When an account has `PER_ACCOUNT_MAX` connections, a new one may evict a surplus connection that
+/// has presented no credential for this long.
+///
+/// Otherwise dead connections, or those of a revoked session, would lock the account out.
 const SURPLUS_STALE_AFTER: Duration = Duration::from_secs(60);
-/// New connections evict surplus ones until the unauthenticated exceed the cap divided by this.
-/// Otherwise new clients would evict each other while one account holds the rest.
+/// Decides which kind of connection is evicted when a cap is reached.
+///
+/// While at most `cap / UNAUTHENTICATED_FRACTION` connections are unauthenticated, surplus
+/// connections are evicted first. Otherwise one account could hold nearly all connections, while
+/// new clients kept evicting each other.
 const UNAUTHENTICATED_FRACTION: usize = 8;
 
 /// The connections of one listener. Clones share them.
@@ -54,7 +64,8 @@ struct Table {
     records: BTreeMap<u64, Record>,
     per_address: BTreeMap<IpAddr, usize>,
     protected_per_account: BTreeMap<String, usize>,
-    /// Ordered by when they last authenticated. Those of proxies are not included.
+    /// The surplus connections of each account, ordered by when they last authenticated.
+    /// Connections of proxies are not included.
     surplus_per_account: BTreeMap<String, BTreeSet<(Instant, u64)>>,
     unauthenticated: EvictionQueue,
     surplus: EvictionQueue,
@@ -78,7 +89,8 @@ enum Status {
     Protected { account: String },
 }
 
-/// Whether a connection was evicted or protected. Either is final.
+/// Records whether a connection was evicted or became protected. Once either has happened, the
+/// outcome never changes.
 #[derive(Debug, Default)]
 struct EvictionOutcome {
     evicted: OnceLock<bool>,
@@ -97,7 +109,8 @@ impl EvictionOutcome {
 struct EvictionQueue {
     len: usize,
     by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
-    /// Size and oldest member of each group.
+    /// The number of candidates and the oldest candidate of each address. The last element belongs
+    /// to the address from which to evict next.
     ranking: BTreeSet<(usize, Reverse<u64>)>,
 }
 
@@ -119,7 +132,8 @@ impl EvictionQueue {
         }
     }
 
-    /// Returns the number of candidates and the next victim, for one address or for all.
+    /// Returns the number of eviction candidates and the one to evict next. Considers only the
+    /// connections of `address`, or all connections for `None`.
     fn next_victim(&self, address: Option<IpAddr>) -> (usize, Option<u64>) {
         match address.map(|address| self.by_address.get(&address)) {
             None => (self.len, self.ranking.last().map(|(_, Reverse(oldest))| *oldest)),
@@ -182,8 +196,11 @@ fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
 }
 
 impl Shared {
-    /// Ensures capacity for one more connection under the cap of `address`, or under the total cap
-    /// for `None`. Returns false if the cap is reached and every counted connection is protected.
+    /// Makes space for one more connection, evicting one if necessary. The cap is that of
+    /// `address`, or the total cap for `None`.
+    ///
+    /// Returns false if the cap is reached and every connection that counts towards it is
+    /// protected.
     fn evict_if_full(&self, table: &mut Table, address: Option<IpAddr>) -> bool {
         let (count, cap) = match address {
             Some(address) => {
@@ -204,7 +221,8 @@ impl Shared {
         self.evict(table, victim)
     }
 
-    /// Ensures capacity for one more surplus connection of `account`. Returns false if there is none.
+    /// Makes space for one more surplus connection of `account`, evicting a stale one if necessary.
+    /// Returns false if the account is at its cap and none can be evicted.
     fn evict_if_account_is_full(&self, table: &mut Table, account: &str) -> bool {
         let Some(ids) = table.surplus_per_account.get(account) else { return true };
         let stale =
@@ -268,8 +286,10 @@ impl Admission {
         Ok(ConnectionPermit(Arc::new(PermitInner { id, outcome, shared: Arc::clone(&self.0) })))
     }
 
-    /// Waits until few enough evicted connections are still open. An accept loop that did not wait
-    /// for this could open descriptors faster than the evicted tasks close theirs.
+    /// Waits until few enough evicted connections are still open.
+    ///
+    /// The accept loop must call this. Otherwise it could open file descriptors faster than the
+    /// tasks of evicted connections close theirs.
     pub(crate) async fn ready(&self) {
         loop {
             let closed = self.0.closed.notified();
@@ -287,7 +307,8 @@ impl Admission {
     }
 }
 
-/// One counted connection. It counts until the last clone is dropped.
+/// A permit for one admitted connection. The connection counts towards the caps until the last
+/// clone of the permit is dropped.
 #[derive(Clone)]
 pub struct ConnectionPermit(Arc<PermitInner>);
 
@@ -304,11 +325,13 @@ impl std::fmt::Debug for ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Records that the peer proved to be `account`, an opaque name. The connection is protected
-    /// from eviction from now on, unless 32 others of that account already are.
+    /// Records that the peer has authenticated as `account`, an opaque name. From now on the
+    /// connection is protected from eviction, unless the account already has 32 protected
+    /// connections.
     ///
     /// # Errors
-    /// `rate_limited` if the account has 128 other connections. This one stays unauthenticated.
+    /// `rate_limited` if the account has 128 other connections. This connection then stays
+    /// unauthenticated.
     pub fn authenticate(&self, account: &str) -> Result<(), Problem> {
         if self.protect(account, PROTECTED_PER_ACCOUNT_MAX) {
             return Ok(());
@@ -325,7 +348,9 @@ impl ConnectionPermit {
         self.protect(account, usize::MAX);
     }
 
-    /// Returns false if the account has room for neither a protected nor a surplus connection.
+    /// Marks the connection as protected, or as surplus if `account` already has `protected_max`
+    /// protected connections. Returns false if the account cannot have another connection of either
+    /// kind.
     fn protect(&self, account: &str, protected_max: usize) -> bool {
         let PermitInner { id, outcome, shared } = &*self.0;
         if outcome.evicted.get().is_some() {
@@ -335,7 +360,7 @@ impl ConnectionPermit {
         let Some(mut record) = table.remove(*id) else { return true };
         let mut is_admitted = true;
         if matches!(record.status, Status::Protected { .. }) {
-            // Another request of the connection came first.
+            // An earlier request on this connection has already made it protected.
         } else if table.protected_per_account.get(account).is_none_or(|n| *n < protected_max) {
             record.status = Status::Protected { account: account.to_owned() };
             outcome.decide(false);
@@ -349,8 +374,10 @@ impl ConnectionPermit {
         is_admitted
     }
 
-    /// Counts a proxy's connection under the address of the one client that it carries. False if
-    /// protected connections fill that address's cap.
+    /// Counts a proxy's connection towards the address of `client` instead of the proxy's address.
+    /// The connection must carry only that client.
+    ///
+    /// Returns false if protected connections already fill the cap of the client's address.
     pub(crate) fn reassign(&self, client: IpAddr) -> bool {
         let PermitInner { id, shared, .. } = &*self.0;
         let client = address_bucket(client);
@@ -365,8 +392,9 @@ impl ConnectionPermit {
         admitted
     }
 
-    /// Completes when the connection is evicted; every task that holds it must then end. Polling
-    /// costs nothing once the connection is protected.
+    /// Completes when the connection is evicted. Every task that holds the permit must then end.
+    ///
+    /// Polling this future costs nothing once the connection is protected.
     pub(crate) async fn evicted(&self) {
         self.0.outcome.decided.cancelled().await;
         if self.0.outcome.evicted.get() != Some(&true) {

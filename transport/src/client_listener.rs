@@ -77,9 +77,9 @@ pub struct Config {
     pub browser_identity: BrowserIdentity,
     /// Resource caps and timeouts.
     pub limits: Limits,
-    /// The proxies that may name a client's address.
+    /// The proxies that are trusted to report a client's address.
     pub proxies: TrustedProxies,
-    /// Measures and paces HTTP connections.
+    /// Creates the meters that measure the work of each HTTP connection and slow down its reads.
     pub meters: Option<Arc<dyn ConnectionMeters>>,
     /// The runtime for TLS handshakes and for HTTP/1.1 connections until they upgrade to WebSocket.
     /// Defaults to the runtime that calls [`serve`]. HTTP/2 connections move to that calling
@@ -101,9 +101,12 @@ pub struct Limits {
     /// Burst of handshakes per address. The default lets an address open all its connections twice,
     /// as after a node restart.
     pub handshake_burst: u32,
-    /// Maximum bytes buffered for all connections together, beyond about 64 KiB each: partial
-    /// frames, unanswered requests, and frames and responses that the client has not read yet.
-    /// Responses to requests that change state may exceed this and the limit per client by 25 %.
+    /// Maximum bytes buffered for all connections together, not counting about 64 KiB per
+    /// connection.
+    ///
+    /// This covers partial frames, unanswered requests, and frames and responses that the client
+    /// has not read yet. Responses to requests that change state may exceed both this limit and the
+    /// limit per client by 25 %.
     pub buffered_bytes_max: usize,
     /// Maximum bytes buffered for one account, or for the clients at one address that have not
     /// authenticated.
@@ -120,10 +123,10 @@ pub struct Limits {
     pub first_request_timeout: Duration,
     /// How long reading a request body may go without progress.
     pub body_stall_timeout: Duration,
-    /// How long writing a response may go without progress. A slow receiver with a large buffer
-    /// opens its TCP window only at long intervals.
+    /// How long writing a response may go without progress. The value must allow for a slow
+    /// receiver with a large buffer, which opens its TCP window only at long intervals.
     pub response_stall_timeout: Duration,
-    /// A client that sends nothing for this long, despite keep-alive pings, is silent; see
+    /// A client counts as silent if it sends nothing for this long, despite keep-alive pings; see
     /// [`KEEPALIVE_TIMEOUT`].
     pub keepalive_timeout: Duration,
     /// How long a blocked write of frames may go without any sign that the client is reading.
@@ -207,9 +210,11 @@ impl ClientListener {
 ///
 /// `router` handles REST requests and must not have a `/chat` route, which is added here. Request
 /// extensions hold the [`ConnectionPermit`], the client's address as
-/// `axum::extract::ConnectInfo<SocketAddr>`, and the request's [`ClientMemory`](crate::ClientMemory).
-/// The router must charge to that what it keeps of the body, and refuse a request that is not
-/// within the budget once it knows the account.
+/// `axum::extract::ConnectInfo<SocketAddr>`, and the request's
+/// [`ClientMemory`](crate::ClientMemory).
+///
+/// The router must charge any part of the body that it keeps to that `ClientMemory`. Once it knows
+/// the account, it must refuse a request that exceeds the memory budget.
 ///
 /// # Errors
 /// See [`Error`]. No socket is left open.
@@ -332,8 +337,10 @@ impl ListenerState {
         self.admission.admit(address).map_err(count_refusal).ok()
     }
 
-    /// Spawns the task of a framed connection, or of one that is being set up. The task must hold
-    /// its guard, and is aborted if it outlives the shutdown timeout.
+    /// Spawns the task of a framed connection, or of a connection that is still being set up.
+    ///
+    /// The task must hold the `TaskGuard` that it is given. It is aborted if it outlives the
+    /// shutdown timeout.
     fn spawn_connection<F>(self: &Arc<Self>, task: impl FnOnce(TaskGuard) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

@@ -30,25 +30,34 @@ pub use meter::ConnectionMeter;
 /// or a batch of deliveries must fit too.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// A peer that sends nothing for this long, despite keep-alive pings, is silent. Presence relies on
-/// this bound.
+/// A peer counts as *silent* if it sends nothing for this long, despite keep-alive pings. Presence
+/// relies on this bound.
 ///
-/// Silence ends a client's connection to a node. A node waits six times as long for a client, which
-/// may be suspended, be changing networks, or have its pings queued behind a large message.
+/// A client closes its connection as soon as the node is silent. A node waits six times as long
+/// before it closes the connection of a silent client, because the client may be suspended, be
+/// changing networks, or have its pings queued behind a large message.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Takes the place of [`KEEPALIVE_TIMEOUT`] with [`KeepAlive::Slow`]. A node then pings every 40 s,
-/// which is within the 60 s after which reverse proxies close an idle connection by default.
+/// The keep-alive timeout with [`KeepAlive::Slow`], used instead of [`KEEPALIVE_TIMEOUT`].
+///
+/// A node then pings every 40 s. That is often enough for reverse proxies, which by default close a
+/// connection that is idle for 60 s.
 pub const SLOW_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(100);
-/// How many further timeouts a server waits for a silent client: 30 s in all by default, in which
-/// the largest frame arrives at 22 kbit/s.
+/// How many further keep-alive timeouts a server waits after a client has become silent, before it
+/// closes the connection.
+///
+/// By default the total is 30 s, which is enough for the largest frame to arrive at 22 kbit/s.
 pub(crate) const SERVER_GRACE_TIMEOUTS: u32 = 5;
 /// How long a client's request may still take effect after its connection was lost.
 ///
-/// It covers the keep-alive timeout, after which a partitioned node notices the loss, plus the time
-/// for the leader to decide or abandon a request forwarded by then. A node keeps a silent
-/// WebSocket open for longer, so there the bound relies on the Rust client resetting the connection
-/// (`SO_LINGER` 0), which discards its unsent requests. A node that was itself paused, or a
-/// buffering proxy, may exceed it.
+/// This is the sum of two times. The first is the keep-alive timeout, after which a partitioned
+/// node notices that the connection is lost. The second is the time that the leader needs to decide
+/// or abandon a request which the node has forwarded by then.
+///
+/// A node keeps a silent WebSocket open for longer than the keep-alive timeout. For WebSockets, the
+/// bound therefore relies on the Rust client resetting the connection (`SO_LINGER` 0), which
+/// discards the requests that it has not sent yet.
+///
+/// The bound may be exceeded if the node itself was paused, or if a proxy buffers requests.
 pub const ATTEMPT_LIFETIME_MAX: Duration = Duration::from_secs(10);
 /// How long a blocked write may go without any sign that the peer is reading.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,7 +76,8 @@ pub enum KeepAlive {
 }
 
 impl KeepAlive {
-    /// Returns the timeout, given the one of [`KeepAlive::Fast`].
+    /// Returns the keep-alive timeout of this mode. `fast` is the timeout to use for
+    /// [`KeepAlive::Fast`].
     pub(crate) fn timeout(self, fast: Duration) -> Duration {
         match self {
             KeepAlive::Fast => fast,
@@ -313,10 +323,11 @@ pub struct FramedConnection {
     /// The value of the `Synod-Resume` header, if present: the resume token from an earlier
     /// connection, or empty to request a first token.
     pub resume_token: Option<String>,
-    /// On a server, the connection's admission permit. Call its `authenticate`, or the connection
-    /// stays a candidate for eviction.
+    /// On a server, the connection's admission permit. Call `authenticate` on the permit once the
+    /// client has authenticated. Until then, the connection may be evicted.
     pub permit: Option<ConnectionPermit>,
-    /// The memory of the connection's buffers. A server moves it to the client's account.
+    /// Tracks the memory of the connection's buffers. A server reassigns it to the client's account
+    /// once that is known.
     pub memory: crate::ClientMemory,
     /// The meter of the HTTP/2 connection that carries this one, if any.
     pub http_meter: Option<std::sync::Arc<dyn ConnectionMeter>>,
@@ -374,7 +385,7 @@ impl FrameReader {
     /// drives keep-alives.
     pub fn try_next(&mut self) -> Option<Result<Option<Bytes>, TransportError>> {
         match &mut self.kind {
-            // Leave shutdown to `next`, which reports it again.
+            // Do not report a shutdown here. The next call of `next` reports it.
             ReaderKind::Quic(reader) => reader
                 .next()
                 .now_or_never()
@@ -384,9 +395,11 @@ impl FrameReader {
         }
     }
 
-    /// Drives keep-alives while the caller waits for [`FrameWriter::send`], which takes pongs as
-    /// progress. A bounded amount of frames, and any error, is kept for [`FrameReader::next`].
-    /// Cancel-safe.
+    /// Keeps reading from the connection while the caller waits for [`FrameWriter::send`].
+    ///
+    /// Reading keeps the keep-alive pings going, and lets `send` count received pongs as progress.
+    /// The frames that are read, up to a limit, and any error are kept until [`FrameReader::next`]
+    /// is called. Cancel-safe.
     pub async fn read_ahead(&mut self) -> Infallible {
         poll_fn(|cx| {
             if let ReaderKind::WebSocket(reader) = &mut self.kind {
@@ -397,7 +410,9 @@ impl FrameReader {
         .await
     }
 
-    /// Returns a counter that grows while a large frame is under way in either direction: at least
+    /// Returns a counter that shows whether the connection is active.
+    ///
+    /// While a large frame is being transferred in either direction, the counter grows at least
     /// once per 16 KiB. It also grows for other traffic, such as whole frames and WebSocket pings.
     #[must_use]
     pub fn activity(&self) -> u64 {
@@ -408,8 +423,11 @@ impl FrameReader {
         }
     }
 
-    /// Calls `listener` with true when the peer has been silent for [`KEEPALIVE_TIMEOUT`] but stays
-    /// connected, and with false when it is heard again. It must not use this connection.
+    /// Registers a callback for changes in the peer's silence.
+    ///
+    /// `listener` is called with true when the peer has been silent for [`KEEPALIVE_TIMEOUT`] but
+    /// is still connected, and with false when the peer sends something again. The callback must
+    /// not use this connection.
     pub fn on_silence(&mut self, listener: impl Fn(bool) + Send + 'static) {
         match &mut self.kind {
             ReaderKind::Quic(reader) => reader.on_silence(listener),

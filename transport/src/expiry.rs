@@ -40,7 +40,8 @@ mod tests {
     fn expiry_is_read_from_both_time_formats() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut parameters = rcgen::CertificateParams::default();
-        // Includes a leap day. Years from 2050 are `GeneralizedTime`, earlier ones `UTCTime`.
+        // One of these times is on a leap day. They also cover both encodings: years from 2050 use
+        // `GeneralizedTime`, and earlier ones use `UTCTime`.
         for seconds in [0, 951_868_799, 1_795_406_840, 4_107_542_400] {
             parameters.not_after =
                 rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(seconds);

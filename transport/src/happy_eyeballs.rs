@@ -1,5 +1,5 @@
-//! Staggered TCP connection attempts to a host's addresses (Happy Eyeballs, RFC 8305). Some
-//! addresses, often IPv6, may silently drop packets.
+//! Connects to a host by starting staggered TCP connection attempts to its addresses (Happy
+//! Eyeballs, RFC 8305). This helps when some addresses, often IPv6 ones, silently drop packets.
 
 use std::{io, net::SocketAddr, time::Duration};
 

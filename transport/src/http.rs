@@ -34,13 +34,16 @@ pub const BODY_BYTES_MAX: usize = 16 << 20;
 const PLAIN_BODY_BYTES_MAX: usize = 8 << 20;
 /// Default timeout for a request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// 32 kbit/s. The kernel's buffers hide the progress of a request body, so it is given the time
-/// that it takes at this rate.
+/// The slowest upload rate that the request timeout allows for: 32 kbit/s.
+///
+/// The kernel's buffers hide how much of a request body has been sent, so the client cannot time
+/// out on a lack of progress. Instead, it extends a request's timeout by the time that the body
+/// takes at this rate.
 const UPLOAD_BYTES_PER_MS_MIN: u64 = 4;
 /// Maximum idle connections per address.
 const IDLE_CONNECTIONS_MAX: usize = 8;
-/// Idle connections are not reused after this time. It must be below the server's idle timeout: a
-/// request that races with the close may or may not have been read.
+/// Idle connections are not reused after this time. It must be below the server's idle timeout: if
+/// the server closes a connection while a request is being sent, the request's outcome is unknown.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// An HTTP client with a connection pool. Cheap to clone; clones share the pool.
@@ -130,8 +133,8 @@ impl Client {
         self.request_with_headers(method, address, path, bearer, &[], json).await
     }
 
-    /// Like [`Client::request`], with further headers as `(name, value)`. They may give `body`
-    /// another `content-type` than JSON.
+    /// Like [`Client::request`], with further headers as `(name, value)`. If `body` is not JSON,
+    /// these headers can set its `content-type`.
     ///
     /// # Errors
     /// As for [`Client::request`].
@@ -156,9 +159,9 @@ impl Client {
             }
             request = request.body(body);
         }
-        // The server may have just closed a pooled connection, so a safe method is retried once.
-        // For other methods the caller must learn that the request may have taken effect, which the
-        // result of a retry would hide.
+        // The server may have just closed a pooled connection, so a request with a safe method is
+        // retried once. Other requests are not retried: the caller must learn that the first
+        // attempt may have taken effect, and the result of a retry would hide that.
         let retry = if method.is_safe() { request.try_clone() } else { None };
         let exchange = async {
             let sent = match (request.send().await, retry) {
@@ -206,13 +209,14 @@ impl Client {
         path: &str,
         bearer: Option<&str>,
     ) -> Result<RequestBuilder, DialError> {
-        // Any other path would become part of the URL's host.
+        // A path without a leading slash would become part of the URL's host.
         if !path.starts_with('/') {
             return Err(DialError::Protocol("the request path must start with /".into()));
         }
         let name = self.inner.tls.server_name(address);
         let url = match name.parse::<IpAddr>() {
-            // A URL cannot contain an IPv6 scope ID, so `pool` applies it.
+            // A URL cannot contain an IPv6 scope ID, so leave it out here. `pool` applies it
+            // instead.
             Ok(_) => format!("https://{}{path}", SocketAddr::new(address.ip(), address.port())),
             Err(_) => format!("https://{name}:{}{path}", address.port()),
         };
@@ -229,7 +233,9 @@ impl Client {
             Entry::Occupied(entry) => Ok(entry.get().clone()),
             Entry::Vacant(entry) => {
                 let builder = client_builder(&self.inner.tls.inner.tcp).no_proxy();
-                // `reqwest` ignores `resolve` for an IP address, and so would lose the scope ID.
+                // If the host is an IPv6 address with a scope ID, bind to the network interface of
+                // that scope. Passing the address to `resolve` is not enough: `reqwest` ignores
+                // `resolve` if the host is an IP address, so the scope ID would be lost.
                 #[cfg(target_os = "linux")]
                 let builder = match scope_interface(address) {
                     Some(interface) if entry.key().1.parse::<IpAddr>().is_ok() => {
@@ -239,7 +245,9 @@ impl Client {
                 };
                 let client = builder
                     .resolve(&entry.key().1, address)
-                    // Expires before the request timeout, so that the failure is a definite one.
+                    // Make the connect timeout expire before the request timeout. A failure to
+                    // connect is then reported as a connect error, which proves that the request
+                    // was not sent.
                     .connect_timeout(DIAL_TIMEOUT.min(self.inner.timeout / 10 * 9))
                     .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
                     .pool_idle_timeout(IDLE_TIMEOUT)
@@ -279,7 +287,8 @@ pub async fn plain_request(
     let failed = |error| io::Error::other(describe(error));
     let uri: hyper::Uri = url.parse().map_err(io::Error::other)?;
     let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
-    // `reqwest` rejects an IPv6 scope ID in a URL, so it gets a name that resolves to `addresses`.
+    // `reqwest` rejects an IPv6 scope ID in a URL. So replace the host with a placeholder name, and
+    // make that name resolve to `addresses`.
     let host = "node.invalid";
     let url = format!("http://{host}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
     // `reqwest` requires a TLS configuration even for plain HTTP.

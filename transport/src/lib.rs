@@ -2,33 +2,35 @@
 //!
 //! # Clients
 //!
-//! A node serves all clients on one TCP port and one UDP port ([`client_listener`]). TCP carries TLS
-//! with HTTP/1.1 or HTTP/2, for REST requests and WebSockets. UDP carries QUIC, for the native protocol
-//! and WebTransport. A connection goes through these steps:
+//! A node serves all clients on one TCP port and one UDP port ([`client_listener`]). TCP carries
+//! TLS with HTTP/1.1 or HTTP/2, for REST requests and WebSockets. UDP carries QUIC, for the native
+//! protocol and WebTransport. A connection goes through these steps:
 //!
-//! 1. `admission` counts it from its first packet. A full listener evicts a connection that has not
-//!    authenticated, from the address that has the most.
-//! 2. It completes its handshake ([`tls`]) and opens a stream or sends a request. Every phase has a
-//!    timeout and every size a limit.
+//! 1. `admission` counts the connection from its first packet. If the listener is full, it finds
+//!    the address with the most unauthenticated connections, and evicts one of them.
+//! 2. The connection completes its handshake ([`tls`]) and opens a stream or sends a request. Every
+//!    phase has a timeout and every size a limit.
 //! 3. A REST request goes to the caller's router. A connection to `/chat` becomes a
-//!    [`FramedConnection`], which sends and receives whole frames whatever carries them.
-//! 4. The bytes that it buffers are charged to its address, and to its account once the caller has
-//!    authenticated it (`memory_budget`).
+//!    [`FramedConnection`], which sends and receives whole frames, regardless of the protocol
+//!    underneath.
+//! 4. The bytes that the connection buffers count against a memory budget (`memory_budget`). At
+//!    first they count against the share of the client's address. Once the code that uses this
+//!    crate has authenticated the client, they count against the share of its account.
 //!
-//! [`dial`] and [`http`] are the client's side of the same connections.
-//! They are all that a client needs. The listener and everything below come with the feature
+//! [`dial`] and [`http`] are the client's side of the same connections. They are all that a client
+//! needs. The listener, and everything in the following sections, require the Cargo feature
 //! `server`.
 //!
 //! # Peers
 //!
 //! Nodes call each other over mutual TLS ([`peer`]), with certificates from the cluster's own CA
-//! ([`ca`]). A certificate is a node's only identity. Raft messages, forwarded requests and bulk data
-//! each have their own connection, so that a snapshot cannot delay a heartbeat.
+//! ([`ca`]). A certificate is a node's only identity. Raft messages, forwarded requests and bulk
+//! data each have their own connection, so that a snapshot cannot delay a heartbeat.
 //!
 //! # Other servers
 //!
-//! [`outgoing`] sends requests to push services and webhooks. Their URLs may come from an attacker, so
-//! by default it connects only to public addresses.
+//! [`outgoing`] sends requests to push services and webhooks. Their URLs may come from an attacker,
+//! so by default it connects only to public addresses.
 //!
 //! # Invariants
 //!
@@ -36,7 +38,8 @@
 //! the connection with a typed error and never panics. No other product crate depends directly on a
 //! TLS stack, a QUIC stack or an HTTP server; some use axum's router and types.
 
-// Both sides share the code of a connection, whose limits only a listener sets.
+// Clients and servers share the connection code, but only a listener sets a connection's limits. So
+// parts of that code are unused without the `server` feature.
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node accepts connections"))]
 
 mod admission;

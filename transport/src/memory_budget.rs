@@ -12,15 +12,20 @@ use parking_lot::Mutex;
 
 use crate::admission::address_bucket;
 
-/// What one buffer of a connection, or its only request, may always hold. The caps on connections
-/// bound the sum. Most frames and responses are smaller.
+/// The bytes that one buffer of a connection, or a connection's only request, may always hold,
+/// regardless of the budget.
+///
+/// The sum of all allowances is bounded, because the number of connections is capped. Most frames
+/// and responses fit within the allowance.
 pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
-/// The headroom above each limit is the limit divided by this.
+/// Each limit has a headroom above it, for the results of work that cannot be undone. The headroom
+/// is the limit divided by this value.
 const HEADROOM_DIVISOR: usize = 4;
-/// All addresses together, and each backend, may hold the budget divided by this.
+/// The total budget divided by this value is the limit for all unauthenticated clients together. It
+/// is also the limit for each application backend.
 const LARGE_SHARE_DIVISOR: usize = 4;
 
-/// Whose share is charged.
+/// The client whose share of the budget is charged.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Address(IpAddr),
@@ -31,7 +36,7 @@ enum Owner {
 #[derive(Debug, Default)]
 struct BudgetUsage {
     total: usize,
-    /// The sum over all addresses.
+    /// The bytes charged to all addresses together, that is, to unauthenticated clients.
     anonymous: usize,
     per_owner: BTreeMap<Owner, usize>,
 }
@@ -125,8 +130,9 @@ impl ClientMemory {
     }
 
     /// Returns false if this request or connection should be refused, because its address or
-    /// account holds more than its share, or the whole budget is used. Always true within its
-    /// guaranteed bytes.
+    /// account holds more than its share, or the whole budget is used.
+    ///
+    /// Always returns true while it holds no more than its guaranteed bytes.
     #[must_use]
     pub fn is_within_budget(&self) -> bool {
         self.0.as_ref().is_none_or(|charge| {

@@ -38,10 +38,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response bytes that are read for a POST. Only short error messages are of interest.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long [`Client::send_pooled`] keeps an idle connection. A request that races with the server
-/// closing one is lost, and common servers do that after two seconds.
+/// How long [`Client::send_pooled`] keeps an idle connection. Common servers close idle connections
+/// after two seconds, and a request sent at that moment would be lost.
 const SHARED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum pooled HTTP/2 connections, several times the number of push services.
+/// Maximum pooled HTTP/2 connections. This is several times the number of push services.
 const POOLED_CONNECTIONS_MAX: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
 /// Configuration of an outgoing [`Client`].
@@ -118,10 +118,13 @@ struct Inner {
     tls: rustls::ClientConfig,
     allow_plain: bool,
     allow_private: bool,
-    /// One client for each recently used HTTP/2 server. A single `reqwest` client would keep
-    /// connections to any number of hosts, and users choose the hosts.
+    /// One client for each recently used HTTP/2 server.
+    ///
+    /// The LRU cache bounds the number of open connections. A single `reqwest` client would keep
+    /// connections to any number of hosts, and it is users who choose the hosts.
     pool: Mutex<LruCache<Origin, reqwest::Client>>,
-    /// The clients of [`Client::send_pooled`] by the URL of their proxy, once they have been used.
+    /// The clients that [`Client::send_pooled`] uses, keyed by the URL of their proxy. Each is
+    /// created on first use.
     shared: Mutex<BTreeMap<Option<String>, reqwest::Client>>,
     proxies: Matcher,
 }
@@ -134,8 +137,8 @@ pub fn check_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<()
     parse_url(url, allow_plain, allow_private).map(drop)
 }
 
-/// Parses and checks a URL. The checks apply to the [`Url`] that is then requested, in which a host
-/// such as `0x7f.1` has become an IP address.
+/// Parses and checks a URL. The checks are made on the parsed [`Url`] that is later requested, so a
+/// disguised host such as `0x7f.1` has already been turned into an IP address.
 fn parse_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<Url, Error> {
     // `Uri` rejects what `Url` would silently repair, such as spaces and missing slashes.
     let uri: Uri = url.parse().map_err(|_| Error::InvalidUrl("is not valid"))?;
@@ -153,8 +156,10 @@ fn parse_url(url: &str, allow_plain: bool, allow_private: bool) -> Result<Url, E
     }
 }
 
-/// Returns one spelling for URLs that differ only in the case of scheme and host, a default port,
-/// dot segments (RFC 3986, 6.2), a fragment, an empty query, or a dot after the host.
+/// Returns a canonical form of `url`.
+///
+/// URLs get the same form if they differ only in the case of scheme and host, a default port, dot
+/// segments (RFC 3986, 6.2), a fragment, an empty query, or a dot after the host.
 ///
 /// # Errors
 /// [`Error::InvalidUrl`] if the URL is malformed.
@@ -205,8 +210,10 @@ impl Client {
         self.execute(Method::POST, request, RESPONSE_BYTES_MAX).await
     }
 
-    /// Like [`Client::send`], but also reuses HTTP/1.1 connections. Only for hosts that the operator
-    /// or the application's backend chose, because connections stay open to each.
+    /// Like [`Client::send`], but also reuses HTTP/1.1 connections.
+    ///
+    /// Use it only for hosts that the operator or the application's backend chose, because a
+    /// connection stays open to each host.
     ///
     /// # Errors
     /// As for [`Client::send`].
@@ -301,9 +308,11 @@ impl Client {
         self.builder(proxy)?.pool_max_idle_per_host(1).pool_idle_timeout(None).build()
     }
 
-    /// Starts a client that sends every request through `proxy`, or none.
+    /// Returns a builder for a client that sends every request through `proxy`, or connects
+    /// directly if `proxy` is `None`.
     fn builder(&self, proxy: Option<Intercept>) -> reqwest::Result<reqwest::ClientBuilder> {
-        // With a proxy, the only name that the client resolves is the proxy's.
+        // With a proxy, the client resolves only the proxy's name, and the proxy may have a private
+        // address.
         let allow_private = self.0.allow_private || proxy.is_some();
         let builder = client_builder(&self.0.tls)
             .no_proxy()

@@ -53,7 +53,8 @@ impl PublicCertificates {
         let certificate = params.self_signed(&key)?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let key = provider().key_provider.load_private_key(key).map_err(TlsError::from)?;
-        // Skip validation: a challenge certificate would not pass as a normal one.
+        // `CertifiedKey::new` skips validation. That is needed because a challenge certificate
+        // would fail the checks for a normal certificate.
         let challenge = CertifiedKey::new(vec![certificate.der().clone()], key);
         self.challenges.insert(name.to_owned(), Arc::new(challenge));
         Ok(())

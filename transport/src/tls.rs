@@ -110,9 +110,11 @@ impl ClientTls {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Returns a configuration with the same CAs for servers that were resolved from host names. A
-    /// server at an address in `hosts` must present a certificate for that name, and any other
-    /// server one for its IP address.
+    /// Returns a configuration with the same CAs, for servers whose addresses were resolved from
+    /// host names.
+    ///
+    /// A server at an address in `hosts` must present a certificate for the corresponding name. Any
+    /// other server must present a certificate for its IP address.
     #[must_use]
     pub fn with_hosts(&self, hosts: BTreeMap<SocketAddr, String>) -> Self {
         let tcp = Arc::clone(&self.inner.tcp);

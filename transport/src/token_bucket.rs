@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 /// Holds up to `burst` tokens, and gains `per_second` of them each second.
 ///
-/// A caller either asks first, with [`try_take`](Self::try_take), or pays afterwards, with
-/// [`charge`](Self::charge), and waits until [`debt_paid_at`](Self::debt_paid_at).
+/// There are two ways to use it. A caller can ask before doing the work, with
+/// [`try_take`](Self::try_take). Or it can pay after the work, with [`charge`](Self::charge), and
+/// then wait until [`debt_paid_at`](Self::debt_paid_at).
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
     per_second: u64,
@@ -32,8 +33,10 @@ impl TokenBucket {
         bucket
     }
 
-    /// Switches to a new rate. The tokens that are missing come back at the faster of the two rates,
-    /// so that neither a higher nor a lower limit makes a caller wait longer for them.
+    /// Switches to a new rate.
+    ///
+    /// Tokens that were already taken are refilled at the faster of the old and the new rate. So
+    /// neither raising nor lowering the limit makes a caller wait longer for them.
     pub fn set_rate(&mut self, now: Instant, per_second: u64, burst: u64) {
         let full_in = self.full_in(now);
         let missing = full_in.as_secs_f64() * self.per_second as f64;
@@ -55,7 +58,7 @@ impl TokenBucket {
     /// Checks that a token is available, without taking it.
     ///
     /// # Errors
-    /// The time until there is one.
+    /// If no token is available. The error is the time until one will be.
     pub fn check(&self, now: Instant) -> Result<(), Duration> {
         let tolerance = self.refill_time(self.burst.saturating_sub(1) as f64);
         let wait = self.full_in(now).saturating_sub(tolerance);
@@ -65,7 +68,8 @@ impl TokenBucket {
     /// Takes one token.
     ///
     /// # Errors
-    /// The time until there is one. Nothing is taken then.
+    /// If no token is available, in which case nothing is taken. The error is the time until one
+    /// will be available.
     pub fn try_take(&mut self, now: Instant) -> Result<(), Duration> {
         self.check(now)?;
         self.charge(now, 1.0);
@@ -77,13 +81,14 @@ impl TokenBucket {
         self.full_at = Some(now + self.full_in(now) + self.refill_time(tokens));
     }
 
-    /// Returns when the bucket is out of debt, or `None` if it is now.
+    /// Returns the time at which the bucket's debt is paid off, or `None` if it has no debt.
     pub fn debt_paid_at(&self, now: Instant) -> Option<Instant> {
         let debt = self.full_in(now).saturating_sub(self.refill_time(self.burst as f64));
         (!debt.is_zero()).then(|| now + debt)
     }
 
-    /// Rounds down, so that a whole burst can be taken one token at a time.
+    /// Returns the time that it takes to refill `tokens`. It rounds down, so that a whole burst can
+    /// be taken one token at a time.
     fn refill_time(&self, tokens: f64) -> Duration {
         Duration::from_nanos((tokens * 1e9 / self.per_second as f64) as u64)
     }

@@ -67,7 +67,8 @@ impl BrowserIdentity {
         if current.is_active_at(now_ms) {
             return Ok(false);
         }
-        // After a large clock jump in either direction, neither certificate is usable.
+        // Normally the next certificate takes over. After a large clock jump in either direction it
+        // is not usable either, so generate a new one.
         let current =
             if next.is_active_at(now_ms) { next } else { SelfSignedCertificate::new(now_ms)? };
         let next = SelfSignedCertificate::new(current.active_from_ms + millis(ROTATION_PERIOD))?;
@@ -105,7 +106,8 @@ impl SelfSignedCertificate {
         Ok(Self { key: Arc::new(key), hash, active_from_ms })
     }
 
-    /// Allows for [`CLOCK_SKEW_MAX`], so that a small backward clock step causes no rotation.
+    /// Returns whether this certificate should be presented at `now_ms`. Its period is extended
+    /// backwards by [`CLOCK_SKEW_MAX`], so that a small backward clock step causes no rotation.
     fn is_active_at(&self, now_ms: u64) -> bool {
         (self.active_from_ms.saturating_sub(millis(CLOCK_SKEW_MAX))
             ..self.active_from_ms + millis(ROTATION_PERIOD))

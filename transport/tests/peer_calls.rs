@@ -72,8 +72,8 @@ async fn calls_beyond_the_in_flight_limit_are_refused_at_both_ends() {
     eventually("the pending calls arrive", async || b.recorder.held_call_count() == pending.len())
         .await;
     drop(pending);
-    // The receiver still has the calls in flight, so it refuses the new one without closing the
-    // stream.
+    // The caller has dropped its calls, but the receiver still has them in flight. So this time it
+    // is the receiver that refuses the new call, and it does so without closing the stream.
     let refused = a.transport.call(2, Lane::Forward, number(8), TEST_TIMEOUT).await;
     assert_eq!(refused, Err(PeerError::Refused("overloaded".into())));
 }
@@ -93,7 +93,7 @@ async fn oversized_request_is_refused_before_it_is_sent() {
 #[tokio::test]
 async fn dropped_call_is_not_sent() {
     let (a, b) = connected_pair(Options::default).await;
-    // Dropped before the connection can take it, so it is never sent.
+    // This call is dropped before the connection can take it from the queue, so it is never sent.
     drop(a.transport.call(2, Lane::Forward, Bytes::from_static(b"never"), TEST_TIMEOUT));
     assert_eq!(a.transport.call(2, Lane::Forward, number(1), TEST_TIMEOUT).await, Ok(number(1)));
     let arrived = b.recorder.calls.lock().clone();

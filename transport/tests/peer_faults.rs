@@ -36,7 +36,8 @@ impl Process {
             .expect("a runtime");
         let _guard = runtime.enter();
         let started = start(ca, id, options);
-        // Polled here, but its tasks and sockets belong to the entered runtime.
+        // The future is polled on the test's runtime, but the tasks and sockets that it creates
+        // belong to the runtime entered above.
         let node = started.await;
         drop(_guard);
         Process { runtime: Some(runtime), node }
@@ -140,7 +141,8 @@ async fn partition_blocks_both_directions_and_healing_restores_all_lanes() {
 async fn no_call_crosses_a_partition() {
     let (a, b) = connected_pair(Options::default).await;
     a.transport.partition_from(BTreeSet::from([2]));
-    // Made before either end has noticed, so these wait in the queue or in the stalled connection.
+    // Make the calls before either end has noticed the partition, so that they wait in the queue or
+    // in the stalled connection.
     let calls: Vec<_> =
         (0..100).map(|_| a.transport.call(2, Lane::Forward, hi(), TEST_TIMEOUT)).collect();
     let reverse_call = b.transport.call(1, Lane::Forward, hi(), TEST_TIMEOUT);

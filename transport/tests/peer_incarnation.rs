@@ -26,7 +26,8 @@ async fn call(node: &TestNode, to: u64) -> Result<Bytes, PeerError> {
     node.transport.call(to, Lane::Raft, Bytes::from_static(b"hi"), TEST_TIMEOUT).await
 }
 
-/// Starts node 1 and a first incarnation of node 2, which has reported `journal_position` to it.
+/// Starts node 1 and a first incarnation of node 2. On return, node 2 has reported
+/// `journal_position` to node 1.
 async fn pair_with_reported_position(
     ca: &CertificateAuthority,
     journal_position: u64,

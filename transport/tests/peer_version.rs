@@ -1,4 +1,5 @@
-//! A node of Synod 0.1 has version 1 of the gRPC service. Both sides learn how to upgrade.
+//! Tests what happens when a node meets a node of Synod 0.1, which has version 1 of the gRPC
+//! service. Both sides must learn how to upgrade.
 
 use proto::peer::Batch;
 use tonic::service::Routes;

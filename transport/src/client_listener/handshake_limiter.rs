@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use crate::TokenBucket;
 use crate::admission::address_bucket;
 
-/// Number of tracked addresses at which those with at least half of their burst left are dropped.
-/// Dropping an address resets its limit.
+/// When this many addresses are tracked, the limiter forgets those that have at least half of their
+/// burst left. Forgetting an address resets its limit.
 const ADDRESSES_MAX: usize = 65_536;
 
 #[derive(Debug)]
@@ -25,10 +25,10 @@ impl HandshakeLimiter {
         Self { per_second: per_second.into(), burst: burst.into(), by_address: Mutex::default() }
     }
 
-    /// Charges one handshake to `address`. Returns false if it is over its limit.
+    /// Charges one handshake to `address`. Returns false if the address is over its limit.
     ///
     /// An address that is not `validated` may be spoofed, so it can use only half of the burst. The
-    /// rest is reserved for the real owner.
+    /// other half is reserved for clients that prove that they really own the address.
     pub(super) fn try_acquire(&self, now: Instant, address: IpAddr, validated: bool) -> bool {
         let address = address_bucket(address);
         let half = self.burst.div_ceil(2);

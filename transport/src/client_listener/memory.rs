@@ -1,5 +1,5 @@
-//! Plain HTTP and WebSocket on in-memory streams, for nodes that run in virtual time. Everything
-//! above the socket is the code that serves TCP.
+//! Serves plain HTTP and WebSocket on in-memory streams, for nodes that run in virtual time. Only
+//! the socket is replaced: all layers above it use the same code as for TCP.
 
 use std::{io, net::SocketAddr, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Lets the listener's owner charge for the work of an HTTP connection itself: TLS, HTTP/2 frames,
-//! drained bodies, and requests that no handler sees.
+//! Lets the listener's owner charge clients for the work that an HTTP connection causes outside any
+//! handler: TLS, HTTP/2 frames, drained bodies, and requests that no handler sees.
 
 use std::{
     fmt::Debug,
@@ -15,11 +15,12 @@ use tokio::time::{Sleep, sleep_until};
 
 use crate::connection::ConnectionMeter;
 
-/// A connection's task yields after reading this much, so that it is charged before it reads more.
+/// A connection's task yields after reading this many bytes, so that the work is charged to its
+/// meter before it reads more.
 const BYTES_PER_YIELD: usize = 32 << 10;
 
-/// Creates the meters of new HTTP connections. A connection on which a trusted proxy may carry many
-/// clients gets none.
+/// Creates the meters of new HTTP connections. A trusted proxy's connection gets no meter if it may
+/// carry many clients.
 pub trait ConnectionMeters: Debug + Send + Sync {
     /// Returns the meter for a connection from `address`.
     fn open(&self, address: IpAddr) -> Arc<dyn ConnectionMeter>;
@@ -37,8 +38,8 @@ pub(super) fn poll_metered<F: Future>(
     result
 }
 
-/// Spawns the tasks of a connection's HTTP/2 streams under its meter. Routing a request and refusing
-/// it happen there, outside any handler.
+/// Spawns the tasks of a connection's HTTP/2 streams under the connection's meter. These tasks also
+/// route and refuse requests, which is work outside any handler.
 #[derive(Debug, Clone)]
 pub(super) struct MeteredExecutor(pub(super) Option<Arc<dyn ConnectionMeter>>);
 
@@ -51,7 +52,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Metered
     }
 }
 
-/// Holds a connection's reads back while its meter says so.
+/// Delays reads from a connection for as long as its meter requires.
 #[derive(Debug)]
 pub(super) struct ReadPacer {
     meter: Option<Arc<dyn ConnectionMeter>>,

@@ -1,8 +1,9 @@
 //! Resolves the client's address behind a reverse proxy or load balancer (decision 0054).
 //!
 //! Only a trusted proxy may report a client address, and by only one method: `X-Forwarded-For`, or
-//! version 2 of HAProxy's PROXY protocol. The two exclude each other because a proxy that passes
-//! TLS through cannot remove a header that the client forged.
+//! version 2 of HAProxy's PROXY protocol. The two methods cannot be enabled together. A proxy that
+//! uses the PROXY protocol may pass TLS through, and then it cannot remove an `X-Forwarded-For`
+//! header that the client has forged.
 
 use std::{
     io,
@@ -16,7 +17,8 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The first bytes of a PROXY v2 header. Neither TLS nor HTTP begins with its first byte.
+/// The signature with which a PROXY v2 header begins. Its first byte is enough to recognise the
+/// header, because neither TLS nor HTTP begins with that byte.
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Version 2 with the command LOCAL: the proxy's own connection, such as a health check.
 const LOCAL: u8 = 0x20;
@@ -25,10 +27,10 @@ const PROXY: u8 = 0x21;
 /// Address family and transport: TCP over IPv4 and over IPv6.
 const TCP_V4: u8 = 0x11;
 const TCP_V6: u8 = 0x21;
-/// Longest address block with its extensions, bytes.
+/// The maximum size in bytes of the header's address block, including its extensions.
 const BLOCK_BYTES_MAX: usize = 4096;
 
-/// The proxies that may name a client's address. The default trusts none.
+/// The proxies that are trusted to report a client's address. The default trusts none.
 #[derive(Debug, Clone, Default)]
 pub struct TrustedProxies {
     ranges: Vec<IpNet>,
@@ -42,10 +44,11 @@ pub struct InvalidRange(String);
 
 impl TrustedProxies {
     /// Trusts the addresses in `ranges`, each a CIDR range or a single address. With
-    /// `proxy_protocol` they name clients by PROXY protocol v2, otherwise by `X-Forwarded-For`.
+    /// `proxy_protocol`, these proxies report clients by PROXY protocol v2, and otherwise by
+    /// `X-Forwarded-For`.
     ///
     /// # Errors
-    /// The first entry that is neither.
+    /// Returns the first entry that is neither a CIDR range nor an address.
     pub fn new(ranges: &[String], proxy_protocol: bool) -> Result<Self, InvalidRange> {
         let parse = |text: &String| {
             let range = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
@@ -60,13 +63,17 @@ impl TrustedProxies {
         self.ranges.iter().any(|range| range.contains(&address))
     }
 
-    /// The client of a request from `peer`: the rightmost address of `X-Forwarded-For` that is not
-    /// itself trusted. A malformed entry ends the search at the proxy that wrote it.
+    /// Returns the client address of a request from `peer`: the rightmost address in
+    /// `X-Forwarded-For` that is not a trusted proxy.
+    ///
+    /// If the search reaches a malformed entry, the proxy that wrote that entry counts as the
+    /// client.
     pub(super) fn request_client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
         if self.proxy_protocol || !self.contains(peer.ip()) {
             return peer;
         }
-        // Split as bytes: the client chooses the left part, which need not be text.
+        // Split the header as bytes, not as a string. The client controls the left part of the
+        // header, which need not be valid text.
         let lines = headers.get_all("x-forwarded-for").iter().rev();
         let entries = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
         let entries = entries.map(<[u8]>::trim_ascii).filter(|entry| !entry.is_empty());
@@ -80,8 +87,10 @@ impl TrustedProxies {
         client
     }
 
-    /// The client of a new connection from `peer`. Consumes a PROXY header if `peer` may send one
-    /// and does. It is optional: nodes and operators in a trusted range also connect directly.
+    /// Returns the client address of a new connection from `peer`.
+    ///
+    /// If `peer` may send a PROXY header and does so, the header is consumed. The header is
+    /// optional, because nodes and operators in a trusted range also connect directly.
     ///
     /// # Errors
     /// The header is malformed, or the connection fails.
@@ -102,7 +111,8 @@ impl TrustedProxies {
     }
 }
 
-/// An entry of `X-Forwarded-For`. Some proxies add a port or brackets.
+/// Parses one entry of `X-Forwarded-For`. Some proxies add a port to the address, or put it in
+/// brackets.
 fn parse_hop(entry: &[u8]) -> Option<SocketAddr> {
     let text = std::str::from_utf8(entry).ok()?;
     let bare = || text.trim_matches(['[', ']']).parse().map(|ip| SocketAddr::new(ip, 0));
@@ -128,7 +138,8 @@ async fn read_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option
     }
 }
 
-/// The source in a block of source address, destination address, source port and destination port.
+/// Parses the source address and port from an address block, which holds the source address,
+/// destination address, source port and destination port.
 fn parse_source<const N: usize>(block: &[u8]) -> Option<SocketAddr>
 where
     IpAddr: From<[u8; N]>,

@@ -26,7 +26,8 @@ use tracing::{Instrument as _, Span, field::Empty};
 const HEADER: &str = "x-request-id";
 /// Longest id that is taken from a request.
 const ID_BYTES_MAX: usize = 128;
-/// Most server errors logged per second. A node without a quorum fails every request.
+/// The maximum number of server errors that are logged per second. The limit is needed because a
+/// node without a quorum fails every request.
 const LOG_LINES_PER_SECOND_MAX: u32 = 20;
 
 /// Middleware that adds request ids on a listener other than the client listener.
@@ -34,8 +35,8 @@ pub async fn with_request_id(request: Request<Body>, next: Next) -> Response {
     tag(request, |request| async { next.run(record_route(request)).await }).await
 }
 
-/// Adds the matched route to the request's span. The path itself may hold a secret, such as an
-/// invitation.
+/// Adds the matched route pattern to the request's span. The actual path is not logged, because it
+/// may hold a secret, such as an invitation.
 pub(super) fn record_route(request: Request<Body>) -> Request<Body> {
     if let Some(route) = request.extensions().get::<MatchedPath>() {
         Span::current().record("route", route.as_str());
@@ -43,14 +44,15 @@ pub(super) fn record_route(request: Request<Body>) -> Request<Body> {
     request
 }
 
-/// Adds the id of `request` to the response of `handle`, and logs it with a server error.
+/// Runs `handle`, and adds the id of `request` to its response. If the response is a server error,
+/// it is logged with that id.
 pub(super) async fn tag<B, F: Future<Output = Response>>(
     request: Request<B>,
     handle: impl FnOnce(Request<B>) -> F,
 ) -> Response {
     let given = request.headers().get(HEADER).and_then(|id| id.to_str().ok());
     let id = given.filter(|id| is_well_formed(id)).map_or_else(generate, str::to_owned);
-    // The level keeps the span under every filter that shows a failure.
+    // Use the error level, so that the span is enabled under every log filter that shows a failure.
     let span = tracing::error_span!(
         "http",
         request_id = id,
@@ -61,7 +63,8 @@ pub(super) async fn tag<B, F: Future<Output = Response>>(
     );
     let (mut head, mut body) = handle(request).instrument(span.clone()).await.into_parts();
     if head.headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == Problem::MEDIA_TYPE) {
-        // A problem is a JSON object that is already in memory. In response to HEAD it is absent.
+        // Collecting the body is cheap, because a problem is a JSON object that is already in
+        // memory. The body is empty in a response to HEAD.
         let problem = to_bytes(body, usize::MAX).await.unwrap_or_default();
         if head.status.is_server_error()
             && let Some(skipped) = admit_log_line()
@@ -92,10 +95,10 @@ fn generate() -> String {
     format!("{:032x}", u128::from_be_bytes(bytes))
 }
 
-/// Returns `None` if a server error must not be logged now, and otherwise the number of errors that
-/// were skipped since the last line.
+/// Applies the rate limit for logging server errors. Returns `None` if this error must not be
+/// logged, and otherwise the number of errors that were skipped since the last one was logged.
 fn admit_log_line() -> Option<u32> {
-    /// The start of the current second, and the errors in it.
+    /// The start of the current one-second window, and the number of errors in that window.
     static WINDOW: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
     let now = Instant::now();
     let mut window = WINDOW.lock();

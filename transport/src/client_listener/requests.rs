@@ -1,4 +1,5 @@
-//! HTTP requests: their size limits, their memory, and draining after an early response.
+//! Limits the size of HTTP requests, accounts for their memory, and drains a request's body if the
+//! response is sent before the body has been read.
 
 use std::{
     io,
@@ -24,7 +25,8 @@ use crate::memory_budget::{ClientMemory, MemoryReservation};
 pub const REQUEST_BODY_BYTES_MAX: usize = 448 << 10;
 /// The largest body of a request without a credential.
 pub const ANONYMOUS_BODY_BYTES_MAX: usize = 16 << 10;
-/// The charge for a request apart from its bodies: its headers, its task and its handler's state.
+/// The memory charged for each request in addition to its bodies. It covers the request's headers,
+/// its task and its handler's state.
 const REQUEST_OVERHEAD_BYTES: usize = 32 << 10;
 /// The longest time for which an unread body is drained.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +39,8 @@ pub(super) struct OpenRequest {
 }
 
 impl OpenRequest {
-    /// Charges a new request. That cannot fail, because its account is not known yet.
+    /// Charges the overhead of a new request to `memory`. The request is never refused here,
+    /// because its account is not known yet.
     pub(super) fn new(memory: ClientMemory) -> Arc<Self> {
         Arc::new(Self { _overhead: memory.force_reserve(REQUEST_OVERHEAD_BYTES), memory })
     }
@@ -45,15 +48,16 @@ impl OpenRequest {
 
 /// A request body that is read and discarded in the background if it is dropped before its end.
 ///
-/// Many clients send the whole body before they read the response. Closing the connection or
-/// resetting the stream under them would lose an early response, such as a 401 or a 413 (RFC 9112,
-/// section 9.6). A client above its memory budget loses that courtesy.
+/// Many clients send the whole body before they read the response. If the server closed the
+/// connection or reset the stream while they were still sending, they would miss an early response,
+/// such as a 401 or a 413 (RFC 9112, section 9.6). The body is not drained if the client is above
+/// its memory budget.
 #[derive(Debug)]
 pub(super) struct DrainOnDrop {
     /// `None` only while being dropped.
     body: Option<TimeoutBody>,
-    /// False if no more data will come: the body has ended or failed, or the client waits for the
-    /// `100 Continue` that the first poll would send.
+    /// False if no more data will come. Either the body has ended or failed, or the client is still
+    /// waiting for `100 Continue`, which is only sent when the body is first polled.
     is_sending: bool,
     request: Arc<OpenRequest>,
 }

@@ -20,8 +20,10 @@ use proto::problem::ProblemCode;
 use super::{requests::OpenRequest, websocket_upgrade::retry_response};
 use crate::memory_budget::MemoryReservation;
 
-/// Bytes handed to hyper at a time; it takes no more until they are written. Responses up to this
-/// size are covered by the charge for their request.
+/// How many bytes are handed to hyper at a time. It takes no more until they are written.
+///
+/// A response up to this size needs no memory charge of its own, because the charge for its request
+/// covers it.
 const WRITE_CHUNK_BYTES: usize = 16 << 10;
 /// Maximum chunk size of a streamed response body, such as a file, which has no known length and
 /// buffers one chunk at a time.
@@ -29,9 +31,11 @@ pub const BODY_CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Charges `response` to the memory budget, or replaces it with a problem if it does not fit.
 ///
-/// The handler has already run, and `overloaded` means that the request had no effect, so only a
-/// safe method (RFC 9110, 9.2.1) gets that code. The response to any other method may use the
-/// budget's headroom, and becomes `unknown_outcome` if that is exhausted too.
+/// The error code `overloaded` promises that the request had no effect, but at this point the
+/// handler has already run. So only a request with a safe method (RFC 9110, 9.2.1) gets that code.
+///
+/// The response to any other method may use the headroom above the budget's normal limit. If that
+/// is exhausted too, the response is replaced with `unknown_outcome`.
 pub(super) fn charge_response(
     method: &Method,
     response: Response,
@@ -92,7 +96,8 @@ impl hyper::body::Body for ReservedBody {
                 end => return Poll::Ready(end),
             }
         }
-        // A body of unknown length is charged as one chunk until it ends, so it need not be split.
+        // Only a body of known length is split into small chunks. A body of unknown length keeps
+        // the charge for one chunk until it ends, so its chunks can be handed over whole.
         let bytes = self.unsent.len().min(self.remaining.map_or(usize::MAX, |_| WRITE_CHUNK_BYTES));
         self.remaining = self.remaining.map(|length| length.saturating_sub(bytes));
         Poll::Ready(Some(Ok(Frame::data(self.unsent.split_to(bytes)))))

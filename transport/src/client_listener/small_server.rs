@@ -1,8 +1,8 @@
 //! A plain HTTP server for a port without accounts, such as a node's operations port.
 //!
 //! It needs no memory budget, because connections, streams and bodies all have small fixed limits.
-//! When it is full it evicts the oldest connection of the busiest address, so idle connections
-//! neither exhaust descriptors nor lock a health probe out.
+//! When it is full, it evicts the oldest connection of the address with the most connections. Idle
+//! connections therefore cannot exhaust the file descriptors or lock out a health probe.
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, time::Duration};
 
@@ -31,8 +31,8 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Serves `router` on at most `connections_max` connections, until `stop` is cancelled.
 ///
-/// A body above [`ANONYMOUS_BODY_BYTES_MAX`] gets `too_large`, and one that takes more than 10 s
-/// `invalid_request`.
+/// A request whose body exceeds [`ANONYMOUS_BODY_BYTES_MAX`] is refused with `too_large`. A request
+/// whose body takes more than 10 s to arrive is refused with `invalid_request`.
 pub async fn serve_small_requests(
     mut listener: impl Listener<Addr = SocketAddr>,
     router: Router,

@@ -58,11 +58,16 @@ const H2_CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 const H2_SEND_BYTES_MAX: usize = 64 << 10;
 /// Interval of HTTP/2 pings, which detect dead connections that carry no WebSocket.
 const H2_PING_INTERVAL: Duration = Duration::from_secs(5);
-/// A ping is queued behind all that a proxy has buffered, and hyper takes nothing else as a sign of
-/// life. This allows for a browser's flow control window of 6 MiB at 64 kbit/s.
+/// How long to wait for the answer to an HTTP/2 ping.
+///
+/// The timeout is long because a ping is queued behind everything that a proxy has buffered, and
+/// hyper accepts no other traffic as a sign of life. The timeout is long enough to transfer a
+/// browser's whole flow control window of 6 MiB at 64 kbit/s.
 const H2_PING_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Limit of unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). Without it, a blocked write sees no
-/// progress until a third of a send buffer of several megabytes has drained.
+/// Limit of unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`).
+///
+/// Without this limit, the send buffer can hold several megabytes, and a blocked write sees no
+/// progress until a third of them have been sent.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// Delay after a failed accept, usually for lack of file descriptors, to let other connections
@@ -102,9 +107,12 @@ pub(super) struct TcpConnection {
     saw_request: AtomicBool,
     /// Whether the connection uses HTTP/2, and so may multiplex requests and WebSockets.
     is_http2: AtomicBool,
-    /// Whether a WebSocket is using `permit`. Further ones on HTTP/2 need permits of their own.
+    /// Whether a WebSocket is using `permit`. Any further WebSockets on the same HTTP/2 connection
+    /// need permits of their own.
     pub(super) has_websocket: AtomicBool,
-    /// The request that has this connection's memory allowance.
+    /// The request that currently uses this connection's memory allowance, which lets a small
+    /// request be served even when the budget is exhausted. Only one request at a time gets the
+    /// allowance.
     allowance_holder: Mutex<Weak<OpenRequest>>,
     pub(super) permit: ConnectionPermit,
 }
@@ -121,8 +129,11 @@ impl TcpConnection {
         }
     }
 
-    /// Starts counting the memory of a request. One small request at a time is always served, so
-    /// that a flood from an address does not keep its other clients from signing in.
+    /// Starts tracking the memory of a request.
+    ///
+    /// Each connection has an allowance for one small request at a time, which is served even if
+    /// its address has used up its memory budget. A flood from one address therefore cannot keep
+    /// other clients at that address from signing in.
     fn open_request(&self, state: &ListenerState, client: SocketAddr) -> Arc<OpenRequest> {
         let mut holder = self.allowance_holder.lock();
         if holder.strong_count() > 0 {
@@ -180,7 +191,8 @@ pub(super) async fn accept(
     }
 }
 
-/// Charges a TLS handshake to the rate limit of `client`. Plain HTTP has none.
+/// Charges a TLS handshake to the rate limit of `client`. A plain HTTP connection has no handshake,
+/// so it is not charged.
 fn try_charge_handshake(state: &ListenerState, acceptor: &Acceptor, client: SocketAddr) -> bool {
     let allowed = acceptor.0.is_none()
         || state.handshake_limiter.try_acquire(Instant::now(), client.ip(), true);
@@ -190,8 +202,8 @@ fn try_charge_handshake(state: &ListenerState, acceptor: &Acceptor, client: Sock
     allowed
 }
 
-/// Reads the PROXY header, if there is one, and applies the limits per address to the client that
-/// it names. `None`: the connection is to be closed.
+/// Reads the PROXY header, if there is one, and applies the per-address limits to the client that
+/// it names. Returns `None` if the connection must be closed.
 async fn identify_client(
     state: &ListenerState,
     connection: &TcpConnection,
@@ -258,7 +270,8 @@ async fn handshake_and_serve(
             let serving = serve(Arc::clone(&state), connection, stream, router);
             state.tasks.spawn_on(serving, &state.connection_runtime);
         }
-        // Boxed: the handshake's state must not stay allocated beside what follows.
+        // Box the future. Otherwise this task would reserve space for it in addition to the space
+        // for the handshake's state.
         Some(Ok(Ok(stream))) => {
             Box::pin(serve(Arc::clone(&state), connection, stream, router)).await;
         }
@@ -366,7 +379,8 @@ pub(super) fn http_builder(
     builder
         .http1()
         .timer(TokioTimer::new())
-        // This timer starts at the previous response, so it must include the idle time.
+        // hyper starts this timer when the previous response has been sent, so the timeout must
+        // include the time for which a connection may be idle.
         .header_read_timeout(limits.idle_timeout * 2 + limits.header_timeout)
         .max_buf_size(HEADER_BYTES_MAX)
         .max_headers(HEADERS_MAX);

@@ -33,8 +33,8 @@ impl StallTimer {
         Self { timeout, expiry: None }
     }
 
-    /// Passes `result` through, or returns `TimedOut` once it has been pending for the whole
-    /// timeout.
+    /// Returns `result` unchanged, unless the operation has been pending for the whole timeout. In
+    /// that case, returns `TimedOut`.
     fn check<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -51,7 +51,7 @@ impl StallTimer {
 }
 
 /// A byte stream whose writes fail if they make no progress within the timeout, and whose reads are
-/// paced.
+/// delayed when the connection's meter requires it.
 #[derive(Debug)]
 pub(super) struct HttpStream<S> {
     stream: S,

@@ -77,8 +77,9 @@ pub(super) async fn accept(state: Arc<ListenerState>, endpoint: Endpoint) {
                 count_refusal("handshakes");
                 incoming.refuse();
             } else {
-                // Send a Retry packet, so that a spoofed address can use neither a connection slot
-                // nor the rest of the handshake limit.
+                // Send a Retry packet, which makes the client prove that it owns its address. An
+                // attacker who spoofs an address can then neither take a connection slot nor use up
+                // the rest of that address's handshake limit.
                 let _ = incoming.retry();
             }
             continue;
@@ -87,8 +88,9 @@ pub(super) async fn accept(state: Arc<ListenerState>, endpoint: Endpoint) {
             incoming.refuse();
             continue;
         };
-        // Accepting signs the handshake response, which blocks the connection runtime for about a
-        // millisecond. Yield after each one, so that a burst cannot starve established connections.
+        // Accepting a connection signs the handshake response, which blocks the connection runtime
+        // for about a millisecond. Yield after each accept, so that a burst of handshakes cannot
+        // starve established connections.
         match incoming.accept() {
             Ok(connecting) => {
                 state.spawn_connection(|guard| serve_connection(guard, connecting, permit));
@@ -115,7 +117,8 @@ async fn serve_connection(guard: TaskGuard, connecting: Connecting, permit: Conn
         Some(Err(_)) => return tracing::debug!(%peer, "QUIC handshake timed out"),
         None => return,
     };
-    // Boxed: the handshake's state must not stay allocated for the life of the connection.
+    // The futures are boxed so that the handshake's state does not stay allocated for the life of
+    // the connection.
     let code = match alpn_protocol(&connection).as_deref() {
         Some(ALPN_SYNOD) => {
             unless_evicted(&permit, Box::pin(serve_native(state, &connection, &permit)))

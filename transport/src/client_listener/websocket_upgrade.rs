@@ -48,15 +48,19 @@ use crate::{
     },
 };
 
-/// Header with the resume token from the device's previous connection. Clients that authenticate
-/// with `Authorization` use it because they send no authentication frame.
+/// The header that carries the resume token from the device's previous connection.
+///
+/// Clients that authenticate with `Authorization` need it, because they send no authentication
+/// frame that could carry the token.
 const RESUME_HEADER: &str = "synod-resume";
-/// The header in which such a client names its device, if its token is an external issuer's.
+/// Header in which a client that authenticates with `Authorization` names its device, if its token
+/// comes from an external issuer.
 const DEVICE_HEADER: &str = "synod-device";
 /// The only WebSocket protocol version (RFC 6455).
 const WEBSOCKET_VERSION: &str = "13";
 
-/// Adds the `/chat` route to the caller's router, and makes every route name itself in the log.
+/// Adds the `/chat` route to the caller's router, and makes every route record its pattern in the
+/// request's log span.
 pub(super) fn add_route(router: Router, state: &Arc<ListenerState>) -> Router {
     let route =
         on(MethodFilter::GET.or(MethodFilter::CONNECT), upgrade).fallback(method_not_allowed);
@@ -104,10 +108,11 @@ async fn upgrade(State(state): State<Arc<ListenerState>>, mut request: Request) 
     accepted
 }
 
-/// A WebSocket's place under the caps on connections.
+/// Counts one WebSocket against the listener's connection caps.
 struct WebSocketSlot {
     connection: Arc<TcpConnection>,
-    /// `None` for the one WebSocket that is counted as its TCP connection.
+    /// `None` if this WebSocket uses the permit of its TCP connection. Only one WebSocket per
+    /// connection can do that.
     own_permit: Option<ConnectionPermit>,
 }
 
@@ -119,7 +124,8 @@ impl WebSocketSlot {
         client: SocketAddr,
         version: Version,
     ) -> Option<Self> {
-        // After an upgrade on HTTP/1.1 a proxy's connection carries this one client.
+        // On HTTP/1.1, a proxy's connection carries only this client once it has been upgraded. It
+        // can then be counted towards the client's address instead of the proxy's.
         let is_dedicated = client != connection.peer && version != Version::HTTP_2;
         if is_dedicated && !connection.permit.reassign(client.ip()) {
             count_refusal("address");
@@ -294,7 +300,7 @@ fn accept_handshake(request: &Request) -> Result<Response, &'static str> {
         return Ok(Response::new(Body::empty()));
     }
     let key = headers.get(SEC_WEBSOCKET_KEY).ok_or("Sec-WebSocket-Key is missing")?;
-    // 16 bytes in base64.
+    // The key must be 16 bytes in base64, which is 24 characters.
     if key.len() != 24 {
         return Err("Sec-WebSocket-Key must be 16 bytes in base64");
     }

@@ -4,13 +4,14 @@ use std::{any::Any, fmt::Debug};
 
 use tokio::time::Instant;
 
-/// Measures one HTTP connection. Each of its requests has it as an `Arc<dyn ConnectionMeter>`
-/// extension.
+/// Measures the work of one HTTP connection. Every request on the connection carries the meter as
+/// an `Arc<dyn ConnectionMeter>` extension.
 pub trait ConnectionMeter: Any + Debug + Send + Sync {
-    /// Runs `poll`, one step of one of the connection's tasks, exactly once.
+    /// Runs `poll`, which is one step of one of the connection's tasks, and measures its cost. The
+    /// implementation must call `poll` exactly once.
     fn measure(&self, poll: &mut dyn FnMut());
 
-    /// Returns when to ask again if nothing may be read from the connection now. `read_bytes`
-    /// were read since the last call.
+    /// If reading from the connection must pause, returns the time at which to ask again.
+    /// `read_bytes` is the number of bytes read since the last call.
     fn paused_until(&self, read_bytes: usize) -> Option<Instant>;
 }

@@ -33,8 +33,8 @@ use crate::memory_budget::MemoryReservation;
 const PREFIX_BYTES: usize = 4;
 /// Chunks taken from quinn per lock acquisition. A chunk holds about one packet.
 const CHUNKS_PER_READ: usize = 8;
-/// Frames of at least this size are passed to quinn without copying. Smaller ones are coalesced,
-/// because quinn tracks a segment per chunk for retransmission.
+/// Frames of at least this size are passed to quinn without copying. Smaller ones are copied into a
+/// shared chunk, because quinn keeps separate retransmission state for every chunk.
 const COPY_BYTES_MAX: usize = 16 << 10;
 const _: () = assert!(COPY_BYTES_MAX < WRITE_BATCH_BYTES);
 
@@ -46,7 +46,8 @@ pub(crate) struct Reader {
     /// The start of a frame that spans chunks, including its prefix.
     partial: BytesMut,
     connection: Connection,
-    /// Set once the stream has ended: how long to wait for a close code that explains why.
+    /// Set once the stream has ended. Until this deadline, the reader waits for a close code that
+    /// explains why it ended.
     close_deadline: Option<Instant>,
     /// Set for WebTransport only.
     close_watcher: Option<CloseWatcher>,
@@ -115,15 +116,16 @@ impl Reader {
         self.reservation = reservation;
     }
 
-    /// Calls `listener` with true within [`KEEPALIVE_TIMEOUT`] after the last packet, and with false
-    /// soon after the next one.
+    /// Calls `listener` with true when the peer becomes silent, at most [`KEEPALIVE_TIMEOUT`] after
+    /// its last packet. Calls it with false soon after the peer's next packet arrives.
     pub(crate) fn on_silence(&mut self, listener: impl Fn(bool) + Send + 'static) {
         let watch = watch_silence(self.connection.clone(), listener);
         self.silence_watch = Some(AbortOnDropHandle::new(tokio::spawn(watch)));
     }
 
-    /// Counts received data, and the window updates that the peer sends as it reads. It would send
-    /// acknowledgements even if it had stopped reading.
+    /// Counts received data, and the window updates that the peer sends as it reads.
+    /// Acknowledgements are not counted, because the peer sends them even if it has stopped
+    /// reading.
     pub(crate) fn activity(&self) -> u64 {
         let received = self.connection.stats().frame_rx;
         received.stream + received.max_stream_data
@@ -149,8 +151,9 @@ impl Reader {
                         Poll::Ready(Err(TransportError::ShuttingDown))
                     }
                     Poll::Pending => match &mut self.close_watcher {
-                        // The end of the session ends the stream. Poll once more for data that
-                        // arrived since the poll above.
+                        // When the WebTransport session ends, treat the stream as ended too. But
+                        // poll the stream once more first, in case data has arrived since the poll
+                        // above.
                         Some(close_watcher) => {
                             close_watcher.poll(cx).map(|_| match read.as_mut().poll(cx) {
                                 Poll::Ready(read) => Ok(read),
@@ -168,8 +171,8 @@ impl Reader {
                 Ok(None) => {
                     return Err(TransportError::Lost("the stream ended inside a frame".into()));
                 }
-                // With WebTransport, either can arrive before the capsule that carries the close
-                // code.
+                // With WebTransport, a lost connection or a stream reset can be reported before the
+                // capsule that carries the close code arrives.
                 Err(ReadError::ConnectionLost(_) | ReadError::Reset(_))
                     if self.close_watcher.is_some() =>
                 {
@@ -186,8 +189,8 @@ impl Reader {
 }
 
 impl Reader {
-    /// After the stream has ended, waits briefly for a connection or session close code. Without
-    /// one, the end counts as normal.
+    /// After the stream has ended, waits briefly for the close code of the connection or session.
+    /// If no code arrives, the stream counts as having ended normally.
     async fn wait_for_close_reason(&mut self) -> Result<Option<Bytes>, TransportError> {
         let deadline = *self.close_deadline.get_or_insert_with(|| Instant::now() + CLOSE_TIMEOUT);
         let close_watcher = &mut self.close_watcher;
@@ -204,7 +207,10 @@ impl Reader {
     }
 }
 
-/// Counts checks instead of time, so that a process that was suspended does not blame its peer.
+/// Tells `listener` when the peer becomes silent, and when it sends again.
+///
+/// Silence is measured by counting periodic checks that saw no traffic, not by the elapsed time.
+/// Otherwise, a process that was itself suspended would report its peer as silent when it resumes.
 async fn watch_silence(connection: Connection, listener: impl Fn(bool)) {
     const QUIET_CHECKS: u32 = 4;
     let mut received = 0;
@@ -403,7 +409,7 @@ mod tests {
     }
 
     proptest! {
-        // Frames of the largest size make each case slow.
+        // Run only a few cases, because frames of the largest size make each case slow.
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
         fn packed_frames_round_trip_for_any_chunking(

@@ -9,7 +9,8 @@ use std::{
 
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// A stop signal that is registered once and costs one uncontended lock per idle poll.
+/// A stop signal for one connection. Its waiter is registered only once, and each poll of an idle
+/// reader then costs one uncontended lock.
 pub(crate) struct StopSignal(Option<Pin<Box<WaitForCancellationFutureOwned>>>);
 
 impl std::fmt::Debug for StopSignal {

@@ -48,23 +48,25 @@ pub use fuzz::fuzz_decoder;
 pub(crate) use io::WebSocketIo;
 
 /// Read buffer size for light traffic, such as pings, acknowledgements and short messages. It is
-/// small because most connections are idle and each retains its buffer.
+/// small because most connections are idle, and every connection keeps its buffer while it is idle.
 const IDLE_READ_BYTES: usize = 512;
 /// Read buffer size after a read that filled the buffer.
 const BUSY_READ_BYTES: usize = 4 << 10;
 /// The buffer is grown before a read if it has less spare capacity than this.
 const READ_BYTES_MIN: usize = 256;
-/// A write buffer that grew beyond this is freed once it is empty. Otherwise one long post in a
-/// channel would leave a buffer of its size with every idle subscriber.
+/// A write buffer that has grown beyond this size is freed once it is empty. Otherwise, after one
+/// long post in a channel, every idle subscriber's connection would keep a buffer as large as that
+/// post.
 const RETAINED_BUFFER_BYTES_MAX: usize = 2 << 10;
 /// Maximum incoming bytes discarded while closing.
 const DRAIN_BYTES_MAX: usize = 4 << 20;
-/// Reading ahead stops once this much memory is queued.
+/// Reading ahead stops once the queued frames take this many bytes.
 const READ_AHEAD_BYTES_MAX: usize = 256 << 10;
-/// Progress extends one blocked write to at most this many write timeouts, because a client can
-/// send pongs without reading.
+/// While the peer shows progress, one blocked write may last up to this many write timeouts. There
+/// must be a limit, because a client can send pongs without reading.
 const WRITE_TIMEOUTS_MAX: u32 = 20;
-/// A write buffer of this size holds more than a batch and a message: the rest is unread pongs.
+/// The maximum size of the write buffer. Normal use needs less: at most one batch plus one message.
+/// A larger buffer therefore means that the peer sends pings without reading the pongs.
 const OUT_BYTES_MAX: usize = FRAME_BYTES_MAX + 2 * WRITE_BATCH_BYTES;
 
 type ReadResult = Result<Option<Bytes>, TransportError>;
@@ -83,16 +85,21 @@ struct Socket {
     inbound_full: bool,
     /// The number of reads that returned data.
     reads: u64,
-    /// The memory of the reader's queue, counted until it is empty again.
+    /// The bytes held by the reader's queue of read-ahead frames. Frames that are taken from the
+    /// queue stay counted until the queue is empty again.
     queued_bytes: usize,
-    /// When a blocked write began, the socket last accepted some of it, or a pong arrived.
+    /// When a blocked write last showed progress. That is the latest of these events: the write
+    /// began, the socket accepted some of its data, or a pong arrived.
     write_progress_at: Instant,
     out: Vec<u8>,
     /// Bytes of `out` already written.
     out_written: usize,
     keepalive: KeepAlive,
-    /// The writer is blocked on the socket. It flushes control frames too, so the reader must not
-    /// flush and replace its waker.
+    /// Whether the writer is blocked on the socket. While it is, the writer also flushes the
+    /// control frames.
+    ///
+    /// The reader must not flush meanwhile, because that would replace the waker that the writer
+    /// has registered with the socket.
     writer_blocked: bool,
     close_sent: bool,
     close_received: bool,
@@ -180,7 +187,8 @@ impl Reader {
         poll_fn(|cx| self.take_queued().map_or_else(|| self.poll_next(cx), Poll::Ready)).await
     }
 
-    /// Counts reads. That covers uploads too, because a node pings while it receives a message.
+    /// Returns the number of reads from the socket. On a client it also grows while the client is
+    /// uploading, because a node sends pings while it is receiving a message.
     pub(crate) fn activity(&self) -> u64 {
         self.socket.lock().reads
     }
@@ -189,7 +197,8 @@ impl Reader {
         self.socket.lock().keepalive.on_silence(listener);
     }
 
-    /// Queues what has arrived, until the queue is full or the connection has ended.
+    /// Queues the frames that have already arrived, until the queue is full or the connection has
+    /// ended.
     pub(crate) fn read_ahead(&mut self, cx: &mut Context<'_>) {
         let can_queue =
             |socket: &Socket| !socket.ended && socket.queued_bytes < READ_AHEAD_BYTES_MAX;
@@ -197,11 +206,12 @@ impl Reader {
             let Poll::Ready(mut result) = self.poll_next(cx) else { return };
             let mut socket = self.socket.lock();
             if let Ok(Some(frame)) = &mut result {
-                // A slice would keep its whole read buffer allocated.
+                // Copy the frame, because a slice would keep the whole read buffer allocated.
                 *frame = Bytes::copy_from_slice(frame);
                 socket.queued_bytes += size_of::<ReadResult>() + frame.len();
             } else {
-                // The caller sees the end only after its blocked write, so tell presence now.
+                // The connection has ended, but the caller will only see that once its blocked
+                // write has returned. Report the peer as silent now, so that presence is updated.
                 socket.keepalive.set_silent(true);
             }
             self.queued.push_back(result);
@@ -265,13 +275,15 @@ impl Socket {
                 Ok(Some(Event::Message(frame))) => return Poll::Ready(Ok(Some(frame))),
                 Ok(Some(Event::Pong)) => {
                     self.write_progress_at = Instant::now();
-                    // An unsolicited pong is a heartbeat (RFC 6455, 5.5.3), and is limited like one.
+                    // An unsolicited pong is a heartbeat (RFC 6455, 5.5.3), so it counts against
+                    // the same limit as pings.
                     if !self.encoder.match_pong() {
                         self.keepalive.record_ping()?;
                     }
                 }
                 Ok(Some(Event::Ping(payload))) => {
-                    // A node pings in proportion to the data that it sends.
+                    // Only a server limits the pings that it accepts. A client must not, because a
+                    // node sends more pings the more data it sends.
                     if self.role == Role::Server {
                         self.keepalive.record_ping()?;
                     }
@@ -296,7 +308,8 @@ impl Socket {
             self.inbound_grew = false;
         }
         if self.inbound.capacity() - self.inbound.len() < READ_BYTES_MIN {
-            // Grow with the bytes that have arrived, not with the length that the header claims.
+            // Grow the buffer in proportion to the bytes that have arrived, not to the length that
+            // the frame header claims.
             let buffered = self.inbound.len();
             let min_size = if self.inbound_full { BUSY_READ_BYTES } else { IDLE_READ_BYTES };
             let additional = self.decoder.missing_bytes(buffered).min(buffered).max(min_size);
@@ -347,8 +360,8 @@ impl Socket {
     }
 
     fn check_keepalive(&mut self) -> Result<(), TransportError> {
-        // An uploading client's pings are queued behind its data, so it gets no pongs. Ping it, or
-        // it would take this node for dead.
+        // While a client uploads a message, its own pings are queued behind that data, so it gets
+        // no pongs. Send it pings during that time, or it would conclude that this node is dead.
         let uploading = self.role == Role::Server && !self.decoder.is_between_messages();
         if (self.keepalive.check()? || uploading) && !self.close_sent {
             self.encoder.ping(&mut self.out);
@@ -471,9 +484,11 @@ impl Writer {
         let _ = timeout(CLOSE_TIMEOUT, self.finish_close()).await;
     }
 
-    /// Flushes, shuts down the write side, and drains input until EOF unless the peer has already
-    /// sent its close frame. Closing a socket with unread data would reset it and could discard
-    /// what was just sent.
+    /// Flushes the output and shuts down the write side. Then discards input until EOF, unless the
+    /// peer has already sent its close frame.
+    ///
+    /// Closing a socket with unread input would reset the connection, which could discard the data
+    /// that was just sent.
     async fn finish_close(&mut self) -> Result<(), TransportError> {
         let mut guard = FlushGuard { socket: &self.socket };
         poll_fn(|cx| guard.poll_flush(cx)).await?;

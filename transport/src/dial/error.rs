@@ -48,8 +48,8 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Returns whether the request may have taken effect. It cannot have if no connection was
-    /// established.
+    /// Returns whether the request may have taken effect. If no connection was established, it
+    /// definitely had no effect.
     #[must_use]
     pub fn certainty(&self) -> Certainty {
         match self {

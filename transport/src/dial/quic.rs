@@ -65,7 +65,8 @@ pub(super) fn framed_connection(
         WRITE_TIMEOUT,
         StopSignal::never(),
     );
-    // A client does not wait for the idle timeout, because it can use another node.
+    // Close the connection as soon as the node is silent. A client need not wait for QUIC's idle
+    // timeout, because it can use another node.
     reader.on_silence(move |_| connection.close(crate::CloseReason::TimedOut.code().into(), &[]));
     FramedConnection {
         reader: FrameReader::new(ReaderKind::Quic(Box::new(reader))),
@@ -96,7 +97,8 @@ pub(super) fn connect(
 }
 
 impl QuicEndpoints {
-    /// Makes the next connection bind a new socket. An old one closes with its last connection.
+    /// Makes the next connection bind a new socket. An old socket stays open until the last
+    /// connection that uses it has closed.
     pub(crate) fn clear(&self) {
         self.v4.lock().take();
         self.v6.lock().take();
@@ -112,7 +114,8 @@ impl QuicEndpoints {
         let mut cached = if address.is_ipv4() { self.v4.lock() } else { self.v6.lock() };
         if let Some(endpoint) = cached.as_ref() {
             match endpoint.connect_with(config.clone(), address, name) {
-                // The runtime that drove this endpoint is gone.
+                // The runtime that drove the cached endpoint is gone, so create a new endpoint
+                // below.
                 Err(ConnectError::EndpointStopping) => {}
                 result => return result.map_err(|error| unreachable(error.to_string())),
             }

@@ -10,7 +10,7 @@ use super::DialError;
 use crate::ClientTls;
 
 /// Connects and verifies the server. Its certificate must be valid for the host name that resolved
-/// to `address`, or for the IP address if there is none.
+/// to `address`. If no host name is known, it must be valid for the IP address.
 pub(crate) async fn connect(
     tls: &ClientTls,
     address: SocketAddr,

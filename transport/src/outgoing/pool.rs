@@ -31,11 +31,12 @@ impl PooledClient {
     /// If the CA certificates are invalid.
     pub fn new(ca_pem: Option<&[u8]>) -> Result<Self, TlsError> {
         let mut tls = trust::client_config(ca_pem)?;
-        // HTTP/2 streams would share one flow control window. Bulk transfers are faster with a
-        // connection each.
+        // Offer only HTTP/1.1. HTTP/2 streams would share one flow control window, so bulk
+        // transfers are faster if each has its own connection.
         tls.alpn_protocols = vec![ALPN_HTTP11.to_vec()];
         let client = client_builder(&tls)
-            // Only for its limit on the number of addresses.
+            // This resolver allows private addresses. It is used only because it limits the number
+            // of addresses that are tried.
             .dns_resolver(ssrf::CheckedResolver { allow_private: true })
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)

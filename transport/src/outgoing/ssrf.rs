@@ -13,12 +13,13 @@ use url::Host;
 use super::Error;
 
 /// Maximum addresses tried per host name and IP version. `reqwest` divides the connect timeout
-/// among them, and each needs time to retransmit a lost SYN.
+/// among the addresses, and each attempt needs enough time to retransmit a lost SYN.
 const ADDRESSES_PER_FAMILY_MAX: usize = 4;
-/// How long a request through a proxy waits for DNS, which a firewall may block.
+/// How long a request that goes through a proxy waits for the local DNS lookup. A firewall may
+/// block that lookup.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Top-level names that private networks use without a reservation (RFC 6762, appendix G), those of
-/// Kubernetes and Consul, and that of RFC 8375.
+/// Domain suffixes of private networks: the unreserved top-level names listed in RFC 6762, appendix
+/// G, those of Kubernetes and Consul, and the one of RFC 8375.
 const INTERNAL_SUFFIXES: [&str; 9] =
     [".intranet", ".private", ".corp", ".home", ".lan", ".localdomain", ".svc", ".consul", ".arpa"];
 
@@ -44,9 +45,10 @@ impl Resolve for CheckedResolver {
 
 /// Checks a host name that a proxy is going to resolve.
 ///
-/// A node that may only go out through a proxy often cannot resolve outside names itself. Such a name
-/// is left to the proxy, unless its form shows that it is internal. The proxy may get another answer
-/// than this node, so only its own rules can rule out private targets completely.
+/// A node that can reach the outside only through a proxy often cannot resolve outside names
+/// itself. Such a name is allowed and left to the proxy, unless its form shows that it is internal.
+/// The proxy may get a different DNS answer than this node, so only the proxy's own rules can rule
+/// out private targets completely.
 ///
 /// # Errors
 /// [`Error::PrivateAddress`].
@@ -98,7 +100,8 @@ pub(super) fn is_public(address: IpAddr) -> bool {
 fn is_public_v4(address: Ipv4Addr) -> bool {
     let [a, b, c, _] = address.octets();
     let special = match (a, b, c) {
-        // This network, loopback, multicast and everything above it.
+        // The "this network" range (0.0.0.0/8), loopback, and multicast together with all higher
+        // addresses.
         (0 | 127 | 224.., _, _) => true,
         // Carrier-grade NAT (RFC 6598), protocol assignments, benchmarking (RFC 2544).
         (100, 64..=127, _) | (192, 0, 0) | (198, 18 | 19, _) => true,

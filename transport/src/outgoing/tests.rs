@@ -135,7 +135,8 @@ async fn obfuscated_loopback_hosts_are_rejected() {
 #[tokio::test]
 async fn name_that_resolves_to_a_private_address_is_rejected() {
     let (port, requests) = start_server(NO_CONTENT_RESPONSE).await;
-    // Skips the URL check, which would reject this name before it is resolved.
+    // Use the underlying client directly to bypass the URL check, which would reject this name
+    // before it is resolved.
     let url = Url::parse(&format!("http://localhost:{port}/")).expect("a valid URL");
     let unchecked = client(false).client_for(&url.origin(), None).expect("a client");
     let error = unchecked.get(url).send().await.expect_err("private");

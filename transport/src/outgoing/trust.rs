@@ -36,8 +36,8 @@ pub(super) fn client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, TlsEr
     Ok(config)
 }
 
-/// Loads the system's CA bundle. Without one the store is empty and every HTTPS request fails,
-/// which is fine for a node that makes none.
+/// Loads the system's CA bundle. If the system has none, the store is empty and every HTTPS request
+/// fails. That is fine for a node that makes no such requests.
 fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     let read = |path: &&str| std::fs::read(Path::new(path)).ok();

@@ -1,12 +1,12 @@
-//! Gossip of node addresses.
+//! Lets nodes tell each other their addresses by gossip.
 //!
-//! The cluster config also stores addresses, but a node that has moved may be needed for the quorum
-//! that updates it. So each node sends its own address to the peers it calls, and relays the
-//! addresses that others reported for themselves. Nodes that moved at the same time find each other
-//! through one that did not.
+//! The cluster config also stores addresses, but updating it needs a quorum, and that quorum may
+//! need the very node whose address has changed. So each node sends its own address to the peers it
+//! calls, and relays the addresses that other nodes reported for themselves. Nodes that changed
+//! address at the same time find each other through a node that did not.
 //!
 //! Gossiped addresses are only hints. The process at an address must present the expected node's
-//! certificate, so a wrong address costs one dial.
+//! certificate, so a wrong address only costs one failed dial.
 
 use std::{
     collections::BTreeMap,
@@ -82,8 +82,8 @@ impl AddressGossip {
         self.known.lock().remove(&node);
     }
 
-    /// Returns the addresses that changed after `sent_version`, and advances it to the current
-    /// version.
+    /// Returns the addresses that changed after `sent_version`, and sets `sent_version` to the
+    /// current version.
     pub(super) fn updates_since(&self, sent_version: &mut u64) -> Vec<NodeAddress> {
         let version = self.version.load(Ordering::Acquire);
         let before = std::mem::replace(sent_version, version);

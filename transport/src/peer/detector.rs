@@ -9,12 +9,14 @@
 //! - Connection loss: an established raft lane connection ended *and* the immediate redial was
 //!   refused or broke.
 //!
-//! A connection that merely flaps is redialed within a millisecond or two, so the peer stays alive.
-//! A killed process closes its sockets and its listener together, so it is detected just as fast. A
-//! dial that hangs proves nothing, and the timeout decides.
+//! If only the connection broke, the redial succeeds within a millisecond or two, so the peer stays
+//! alive. If the peer's process was killed, its listener has closed together with its sockets, so
+//! the redial fails just as fast. A redial that hangs proves nothing, so in that case the timeout
+//! decides.
 //!
-//! If this node was itself paused or starved, its timestamps say nothing about its peers. So when
-//! the detector wakes up late, it declares no timeouts for two heartbeat intervals.
+//! If this node was itself paused or starved of CPU, it has received nothing for a while even from
+//! healthy peers. So when the detector wakes up late, it declares no timeouts for two heartbeat
+//! intervals.
 
 use std::{
     sync::{
@@ -36,8 +38,10 @@ use super::{
     registry::{Peer, PeerRegistry},
 };
 
-/// How many failure timeouts one direction may be silent. More than one, because on a busy machine
-/// a single connection is late more often than all of them are.
+/// A peer is declared dead if one direction is silent for this many failure timeouts.
+///
+/// This limit is longer than the one for total silence, because on a busy machine a single
+/// connection is delayed more often than all connections at once.
 const ONE_WAY_TIMEOUTS: u64 = 5;
 
 /// Which end opened a connection between two nodes.
@@ -136,7 +140,8 @@ impl FailureDetector {
         Duration::from_micros(self.now_us().saturating_sub(inbound.max(outbound)))
     }
 
-    /// Returns the direction that is silent, if `peer` counts as dead although the other one works.
+    /// If `peer` counts as dead only because one direction is silent while the other still works,
+    /// returns the silent direction.
     pub(super) fn blocked_direction(&self, peer: &Peer) -> Option<Direction> {
         let [inbound, outbound] = peer.liveness.last_received_us();
         let is_heard = inbound != outbound && self.idle_time(peer) < self.failure_timeout;
@@ -144,12 +149,13 @@ impl FailureDetector {
         (is_heard && self.expires_at_us(peer) <= self.now_us()).then_some(silent)
     }
 
-    /// Whether a process of `peer` is running, even if only one direction works.
+    /// Returns whether packets from `peer` still arrive, in at least one direction. If so, a
+    /// process of that peer is running.
     pub(super) fn is_heard(&self, peer: &Peer) -> bool {
         peer.liveness.is_alive() || self.blocked_direction(peer).is_some()
     }
 
-    /// Returns when `peer` is dead if nothing more arrives.
+    /// Returns the time at which `peer` will count as dead if no further packet arrives.
     fn expires_at_us(&self, peer: &Peer) -> u64 {
         let [inbound, outbound] = peer.liveness.last_received_us();
         let timeout = micros(self.failure_timeout);

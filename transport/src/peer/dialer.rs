@@ -58,11 +58,14 @@ impl DialerState {
     }
 }
 
-/// How long a peer must keep rejecting this node as a duplicate before the rejection counts. A
-/// predecessor that just exited or was partitioned is considered alive for less than half a second.
+/// How long a peer must keep rejecting this node as a duplicate before this node takes the
+/// rejection as final.
+///
+/// A short rejection is normal after a restart. If this node's previous process has just exited or
+/// was partitioned, peers still consider that process alive, though for less than half a second.
 pub(super) const DUPLICATE_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// A longer gap between two duplicate rejections restarts the grace period. It is at least twice
-/// the time of a dial plus backoff.
+/// If two duplicate rejections are further apart than this, the grace period starts again. The
+/// value is at least twice the time of one dial plus its backoff.
 const DUPLICATE_GAP_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(
     DUPLICATE_GAP_MAX.as_millis() >= 2 * (DIAL_TIMEOUT.as_millis() + BACKOFF_MAX.as_millis())
@@ -74,8 +77,8 @@ const _: () = assert!(DUPLICATE_GAP_MAX.as_millis() < DUPLICATE_GRACE_PERIOD.as_
 struct DuplicateRejections(Option<(Instant, Instant)>);
 
 impl DuplicateRejections {
-    /// Records a rejection and returns whether the grace period has elapsed. A long gap, as when
-    /// this process was paused, starts a new series.
+    /// Records a rejection and returns whether the grace period has elapsed. A long gap since the
+    /// previous rejection, for example because this process was paused, starts a new series.
     fn record(&mut self, now: Instant) -> bool {
         let ongoing = self.0.filter(|(_, last)| now.duration_since(*last) <= DUPLICATE_GAP_MAX);
         let since = ongoing.map_or(now, |(since, _)| since);
@@ -110,13 +113,15 @@ struct LaneConnection {
 impl LaneConnection {
     async fn run(&self) {
         let mut backoff = BACKOFF_MIN;
-        // Set right after a connection is lost, when a failed redial means that the peer is dead.
+        // True for the first redial after a connection was lost. If that redial fails, the peer is
+        // declared dead.
         let mut just_lost = false;
         let mut duplicates = DuplicateRejections::default();
         loop {
             // Subscribe before connecting, so that no disconnect signal is missed.
             let disconnects = self.peer.liveness.disconnects();
-            // Likewise: the dial may fail just before the peer comes back.
+            // Subscribe to recoveries before connecting too, because the dial may fail just before
+            // the peer comes back.
             let mut recoveries = self.peer.liveness.recoveries();
             match self.open().await {
                 Ok(opened) => {
@@ -205,7 +210,8 @@ impl LaneConnection {
                         self.record_reached(remote);
                         return opened;
                     }
-                    // A clone or stale copy answered here. The real node may be at another address.
+                    // The process that answered at this address is a clone or a stale copy. The
+                    // real node may be at another address.
                     first_failure = opened.err();
                 }
                 Err(failure) => first_failure = first_failure.or(Some(failure)),
@@ -217,7 +223,8 @@ impl LaneConnection {
     }
 
     fn record_reached(&self, remote: SocketAddr) {
-        // One lane is enough. If a name has several addresses, the lanes may each use another.
+        // Record only the raft lane's address. If a host name has several addresses, each lane may
+        // be using a different one.
         if self.lane == Lane::Raft {
             let node = self.peer.node;
             self.dialer.reached.send_if_modified(|all| all.insert(node, remote) != Some(remote));
@@ -245,7 +252,8 @@ impl LaneConnection {
             .peer
             .admit_incarnation(peer_incarnation, self.dialer.detector.is_heard(&self.peer))
             .map_err(PeerConnectionError::InvalidIncarnation)?;
-        // If the peer was declared dead meanwhile, this stream may belong to its previous process.
+        // `mark_up` fails if the peer was declared dead while the stream was being opened. The
+        // stream is then dropped, because it may belong to the peer's previous process.
         queue
             .mark_up(generation, channel)
             .then_some(OpenStream { responses, incarnation_id })

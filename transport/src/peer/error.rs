@@ -49,8 +49,10 @@ impl PeerError {
         PeerError::Refused(code.to_owned())
     }
 
-    /// Returns whether the peer may have processed the call. For a handler's refusal, the error
-    /// code has the final say.
+    /// Returns whether the peer may have processed the call.
+    ///
+    /// A refusal is always reported as definitely having had no effect. If the refusal comes from
+    /// the peer's handler, the caller must instead decide that from the meaning of the error code.
     pub fn certainty(&self) -> Certainty {
         match self {
             PeerError::Unreachable | PeerError::Refused(_) => Certainty::Definite,

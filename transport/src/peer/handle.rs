@@ -29,8 +29,8 @@ use super::{
     service,
 };
 
-/// Maximum wait for peers to accept this node. It exceeds the duplicate grace period, so a
-/// duplicate is detected first.
+/// The longest time to wait for peers to accept this node. It exceeds the duplicate grace period,
+/// so that a node which is a duplicate finds that out before the wait ends.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(DUPLICATE_GRACE_PERIOD.as_secs() < ADMISSION_TIMEOUT.as_secs());
 const ADMISSION_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -242,12 +242,14 @@ impl PeerTransport {
         self.shared.peers.find(node).map(|peer| self.shared.detector.idle_time(&peer))
     }
 
-    /// Returns the direction that does not work, if `node` counts as dead although the other does.
+    /// If `node` counts as dead only because connections work in just one direction, returns the
+    /// direction that does not work.
     pub fn blocked_direction(&self, node: u64) -> Option<Direction> {
         self.shared.detector.blocked_direction(&*self.shared.peers.find(node)?)
     }
 
-    /// Says why the host name of `node` does not resolve at present. Its last good address may still work.
+    /// If the host name of `node` currently fails to resolve, returns the reason. The address to
+    /// which it last resolved may still work.
     pub fn dns_failure(&self, node: u64) -> Option<String> {
         self.shared.peers.find(node)?.resolver.failure()
     }
@@ -258,8 +260,8 @@ impl PeerTransport {
         self.shared.dialer.reached.subscribe()
     }
 
-    /// Returns whether a call on `lane` would be sent now. A recovered peer is alive shortly before
-    /// it is connected.
+    /// Returns whether a call on `lane` would be sent now. This differs from liveness: a peer that
+    /// has recovered counts as alive shortly before its lanes are connected.
     pub fn is_connected(&self, node: u64, lane: Lane) -> bool {
         self.shared.peers.find(node).is_some_and(|peer| peer.queue(lane).is_up())
     }
@@ -337,8 +339,10 @@ impl PeerTransport {
         }
     }
 
-    /// Waits until a peer rejects this node, and returns the reason. A duplicate rejection counts
-    /// only after a grace period, because the previous process may still be exiting.
+    /// Waits until a peer rejects this node, and returns the reason.
+    ///
+    /// A rejection as a duplicate counts only after a grace period, because this node's previous
+    /// process may still be exiting.
     pub fn wait_for_rejection(&self) -> BoxFuture<'static, NodeRejection> {
         let mut rejections = self.shared.dialer.rejection.subscribe();
         Box::pin(async move {
@@ -351,11 +355,11 @@ impl PeerTransport {
         })
     }
 
-    /// Waits until every known peer has accepted this node or was found unreachable, for at most 10
-    /// s. Returns the reason if a peer rejects it.
+    /// Waits for at most 10 s until every known peer has accepted this node or was found
+    /// unreachable. Returns the reason if a peer rejects this node.
     ///
-    /// Call this before voting, so that a clone or rolled-back disk that a peer can detect never
-    /// votes.
+    /// Call this before voting in Raft. That ensures that the node never votes if a peer can detect
+    /// that it is a clone or that its disk was rolled back.
     pub async fn wait_for_admission(&self) -> Option<NodeRejection> {
         let Shared { peers, dialer, .. } = &*self.shared;
         let rejection = || *dialer.rejection.borrow();
@@ -366,7 +370,8 @@ impl PeerTransport {
                 tokio::time::sleep(ADMISSION_POLL_INTERVAL).await;
             }
         };
-        // On timeout, carry on: a partitioned peer could not report anything anyway.
+        // On timeout, continue anyway. Waiting longer would not help, because a partitioned peer
+        // cannot report a rejection.
         let _ = tokio::time::timeout(ADMISSION_TIMEOUT, settled).await;
         rejection()
     }

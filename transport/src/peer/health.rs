@@ -60,7 +60,7 @@ impl LatestHealth {
         *self.0.lock()
     }
 
-    /// Clears a stale report, except for the journal position and whether the node meant to stop.
+    /// Clears a stale report, but keeps the journal position and the `leaving` flag.
     pub(super) fn reset(&self) {
         self.store(NodeHealth { leaving: self.load().leaving, ..NodeHealth::default() });
     }
@@ -73,7 +73,8 @@ impl LatestHealth {
 
     pub(super) fn store(&self, health: NodeHealth) {
         let mut latest = self.0.lock();
-        // Batches from two connections may be processed out of order.
+        // Keep the higher journal position, because batches from two connections may be processed
+        // out of order.
         let journal_position = latest.journal_position.max(health.journal_position);
         *latest = NodeHealth { journal_position, ..health };
     }

@@ -67,8 +67,8 @@ pub(super) struct InboundState {
 }
 
 impl InboundState {
-    /// Records gossiped addresses as dial candidates. Only the sender's own address is gossiped
-    /// onwards.
+    /// Records the gossiped addresses as candidates for dialing. Of these, this node passes on only
+    /// the sender's own address, not those that the sender has relayed.
     fn learn_addresses(&self, from: &Peer, addresses: &[NodeAddress]) {
         let is_valid = |addresses: &&NodeAddress| addresses.address.len() <= ADDRESS_BYTES_MAX;
         for NodeAddress { node, address } in addresses.iter().filter(is_valid) {
@@ -125,8 +125,8 @@ pub(super) async fn accept(
                 }
             },
         };
-        // Evict rather than wait for a permit: otherwise idle unauthenticated clients could lock
-        // peers out.
+        // If too many handshakes are in progress, evict one instead of waiting. Otherwise idle
+        // unauthenticated clients could lock peers out.
         let Ok(permit) = handshakes.admit(from.ip()) else {
             inbound.refused.too_many.fetch_add(1, Ordering::Relaxed);
             continue;
@@ -177,7 +177,8 @@ async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<Accep
         .find_by_certificate(|node| identity::chain_names_node(chain, node, &inbound.cluster));
     let Some(peer) = found else {
         inbound.refused.not_a_peer.fetch_add(1, Ordering::Relaxed);
-        // Expected during a join, until this node has applied the new cluster config.
+        // This is expected while a new node joins, until this node has applied the cluster config
+        // that contains it.
         tracing::info!(
             %from,
             "refused a connection from a node that is still joining or was removed"
@@ -320,7 +321,8 @@ impl LaneStream {
                 }
                 Poll::Ready(Some(Ok(batch))) => {
                     self.inbound.learn_addresses(&self.peer, &batch.addresses);
-                    // The first batch has the address at which to dial the peer.
+                    // The first batch carries the peer's address, so this node can now dial the
+                    // peer without waiting for the backoff.
                     if !std::mem::replace(&mut self.has_received, true) {
                         self.peer.liveness.redial_all();
                     }

@@ -1,16 +1,17 @@
 //! Detects cloned nodes and rolled-back disks by tracking incarnations.
 //!
-//! Raft requires that one process acts for a node and that it never loses acknowledged state.
-//! Certificates cannot ensure this: cloning a virtual machine gives two processes the same key, and
-//! restoring an old disk image makes a node forget its votes.
+//! Raft requires that only one process acts for a node, and that the node never loses acknowledged
+//! state. Certificates cannot ensure this: cloning a virtual machine gives two processes the same
+//! key, and restoring an old disk image makes a node forget its votes.
 //!
-//! So each incarnation (one run of a node's process) picks a random id. It sends the id and its
-//! journal position at startup on every stream, and keeps reporting its current position. A peer
-//! rejects a second incarnation while the first is still connected, and any incarnation whose
-//! journal is behind the position reported earlier. Peers keep this state in memory only.
+//! So each incarnation (one run of a node's process) picks a random id. On every stream it sends
+//! that id and the position that its journal had at startup, and it keeps reporting its current
+//! position. A peer rejects a second incarnation while the first is still connected. It also
+//! rejects any incarnation whose journal is behind the position reported earlier. Peers keep this
+//! state in memory only.
 //!
-//! A false positive costs the cluster a voter, so reports count only while their incarnation is the
-//! current one. Late reports from a superseded incarnation are ignored.
+//! Rejecting a healthy node by mistake costs the cluster a voter. So a report counts only while its
+//! incarnation is the current one, and late reports from a superseded incarnation are ignored.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -31,8 +32,11 @@ pub struct Incarnation {
     pub id: u64,
     /// The durable journal position at startup.
     pub journal_position: u64,
-    /// The node knows that it truncated a damaged last batch from its journal (decision 0046).
-    /// `journal_position` may then be lower than it reported before, and Raft recovers the entries.
+    /// Set if the node knows that it has truncated a damaged last batch from its journal (decision
+    /// 0046).
+    ///
+    /// `journal_position` may then be lower than the position that the node reported before. Raft
+    /// recovers the missing entries.
     pub is_suspect: bool,
 }
 
@@ -92,8 +96,10 @@ pub(super) struct IncarnationTracker {
 }
 
 impl IncarnationTracker {
-    /// Whether `id` is the current incarnation. Id 0 always is: it stands for a process without an
-    /// incarnation, such as a node that only asks to be replaced.
+    /// Returns whether `id` is the current incarnation.
+    ///
+    /// Id 0 always counts as current. It stands for a process without an incarnation, such as one
+    /// that connects only to ask for its node to be replaced.
     pub(super) fn is_current(&self, id: u64) -> bool {
         id == 0 || self.current.load(Ordering::Acquire) == id
     }
@@ -140,8 +146,8 @@ impl Peer {
     }
 }
 
-/// Counts an open incoming raft lane stream. While a live peer has one, other incarnations are
-/// rejected.
+/// A guard that counts one open incoming raft lane stream. While a live peer has such a stream
+/// open, other incarnations of that peer are rejected.
 pub(super) struct RaftStreamGuard(std::sync::Arc<Peer>);
 
 impl RaftStreamGuard {
@@ -154,7 +160,8 @@ impl RaftStreamGuard {
 impl Drop for RaftStreamGuard {
     fn drop(&mut self) {
         if self.0.incarnations.streams.fetch_sub(1, Ordering::AcqRel) == 1 {
-            // The health flags and clock will be stale when the peer reconnects.
+            // The peer's last stream has closed. Clear its health flags and clock, because they
+            // will be stale by the time it reconnects.
             self.0.health.reset();
         }
     }

@@ -20,14 +20,22 @@ pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Concurrent bulk transfers from one peer. A restarted node receives its snapshots a few at a
 /// time.
 pub(super) const TRANSFERS_MAX: usize = 8;
-/// Incoming connections per peer: three lanes, plus half-open connections left by a partition
-/// (three dials every 1.5 s, each lingering for 4 s).
+/// The maximum number of incoming connections per peer.
+///
+/// It allows for the three lanes, plus the half-open connections that a partition leaves behind:
+/// the peer makes three dials every 1.5 s, and each lingers for 4 s.
 pub(super) const CONNECTIONS_MAX: usize = 32;
-/// Removed nodes that are remembered so that this node can notify them of their removal. Each takes
-/// about a kilobyte and is scanned when a connection is authenticated.
+/// The maximum number of removed nodes that this node remembers, so that it can notify them of
+/// their removal.
+///
+/// Each entry takes about a kilobyte, and all entries are scanned when a connection is
+/// authenticated.
 pub(super) const REMOVED_PEERS_MAX: usize = 256;
-/// Concurrent handshakes: three lanes for twenty nodes. Each holds a file descriptor. A further one
-/// evicts the oldest from the address that has the most.
+/// The maximum number of concurrent handshakes: enough for three lanes of twenty nodes. Each holds
+/// a file descriptor.
+///
+/// At the limit, a new handshake evicts the oldest handshake of the address that has the most
+/// handshakes in progress.
 pub(super) const HANDSHAKES_MAX: usize = 64;
 /// HTTP/2 flow control window, large enough that a lane never waits for a window update on a 10
 /// Gbit/s, 1 ms path.

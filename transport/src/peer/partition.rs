@@ -1,9 +1,10 @@
 //! Fault injection for tests and the demo: simulates a network partition from one peer.
 //!
-//! All traffic to and from a peer passes through its gate, below TLS. While the gate is closed,
-//! nothing is delivered and nothing is reset: reads, writes and new connections block. A dropped
-//! connection is parked instead of closed, because a real partition would lose its FIN too. An open
-//! gate costs one atomic load per read or write.
+//! All traffic to and from a peer passes through a *gate*, a switch that sits below TLS. While the
+//! gate is closed, nothing is delivered and nothing is reset: reads, writes and new connections
+//! block. If a connection is dropped during that time, its socket is kept open (*parked*), because
+//! in a real partition the peer would not receive the FIN either. An open gate costs one atomic
+//! load per read or write.
 
 use std::{
     collections::VecDeque,
@@ -62,7 +63,8 @@ impl PartitionGate {
             return Poll::Ready(());
         }
         let mut blocked = self.blocked.lock();
-        // Check again under the lock, which opening takes before it wakes tasks.
+        // Check again while holding the lock. Opening the gate takes the same lock before it wakes
+        // tasks, so no wakeup is missed.
         if !self.is_closed() {
             return Poll::Ready(());
         }

@@ -87,8 +87,10 @@ impl Peer {
         self.failures.lock().clone()
     }
 
-    /// Whether the peer has accepted this node or could not be reached. False while it rejects this
-    /// node, which keeps retrying until the rejection is confirmed.
+    /// Returns whether the peer has either accepted this node or could not be reached.
+    ///
+    /// Returns false while the peer rejects this node. Such a rejection is not final yet: this node
+    /// keeps retrying until it is confirmed.
     pub(super) fn is_admission_settled(&self) -> bool {
         match &self.failures()[Lane::Raft as usize] {
             Some(failure) => !matches!(failure, PeerConnectionError::Rejected(_)),
@@ -101,7 +103,8 @@ impl Peer {
 #[derive(Default)]
 pub(super) struct PeerRegistry {
     by_node: RwLock<BTreeMap<u64, Arc<Peer>>>,
-    /// Tombstones of removed peers: the [`REMOVED_PEERS_MAX`] with the highest ids.
+    /// Tombstones of removed peers. Only the [`REMOVED_PEERS_MAX`] peers with the highest ids are
+    /// kept.
     removed: RwLock<BTreeMap<u64, Arc<Peer>>>,
 }
 

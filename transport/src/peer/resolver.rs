@@ -1,12 +1,14 @@
-//! Resolves the names of one peer without making a dial wait for DNS.
+//! Resolves the host names of one peer without making a dial wait for DNS.
 //!
-//! Every dial starts a lookup, and meanwhile uses the last good answer. An outdated answer costs one
-//! dial, because the process there must present the peer's certificate. A lookup outlives its dial, so a
-//! slow name server is enough for the next one.
+//! Every dial starts a lookup, but uses the last good answer instead of waiting for the new one. An
+//! outdated answer only costs one failed dial, because the process at that address must present the
+//! peer's certificate. A lookup continues after its dial has ended, so even a slow name server
+//! provides an answer for the next dial.
 //!
-//! A process that has just started has no last good answer. If its first lookup fails, it dials the
-//! address at which an earlier process reached the peer. It does not try that address first, because
-//! nodes often get new addresses when they restart, and DNS knows better.
+//! A process that has just started has no last good answer. If its first lookup fails, it dials a
+//! fallback: the address at which an earlier process of this node reached the peer. The fallback is
+//! not tried before DNS, because nodes often get new addresses when they restart, so DNS is more
+//! likely to be right.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +21,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// A lookup that takes longer is reported as a failure. Less than the time allowed for a dial.
+/// A lookup that takes longer than this is reported as a failure. The value is less than the time
+/// allowed for a dial.
 const SLOW_LOOKUP: Duration = Duration::from_millis(800);
 /// The pause before a failed or slow lookup is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +48,7 @@ pub struct FallbackAddress {
     pub address: SocketAddr,
 }
 
-/// The names of one peer.
+/// Resolves and caches the host names of one peer.
 pub(super) struct Resolver {
     lookup: Arc<Lookup>,
     names: Mutex<BTreeMap<String, Arc<watch::Sender<Resolution>>>>,
@@ -72,7 +75,7 @@ impl Resolver {
     /// Returns the addresses for `host:port`. Waits for a lookup only if none has ever succeeded.
     ///
     /// # Errors
-    /// Why there is no address yet.
+    /// If no address is known yet. The error gives the reason.
     pub(super) async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
@@ -98,13 +101,14 @@ impl Resolver {
         self.names.lock().retain(|name, _| names.contains(name));
     }
 
-    /// Says why one of the names does not resolve at present.
+    /// If one of the peer's names currently fails to resolve, returns the reason.
     pub(super) fn failure(&self) -> Option<String> {
         self.names.lock().values().find_map(|it| it.borrow().failure.clone())
     }
 }
 
-/// Looks `name` up until a prompt answer arrives, or the resolver has forgotten it.
+/// Repeats the lookup of `name` until one succeeds without being slow, or until the resolver has
+/// forgotten the name.
 async fn look_up(lookup: Arc<Lookup>, name: String, shared: Arc<watch::Sender<Resolution>>) {
     let fail = |why: &str| shared.send_modify(|it| it.failure = Some(format!("{name}: {why}")));
     while Arc::strong_count(&shared) > 1 {

@@ -97,8 +97,8 @@ fn server_config(
     Ok(config)
 }
 
-/// Selects the certificate by ALPN. A client that offers both protocols gets the native one and its
-/// certificate.
+/// Selects the certificate by ALPN. A client that offers both the native protocol and HTTP/3 gets
+/// the native protocol, and the certificate for that protocol.
 #[derive(Debug)]
 struct AlpnResolver {
     fallback: Arc<CertificateResolver>,

@@ -272,7 +272,8 @@ async fn connections_per_address_are_capped() {
 
 #[tokio::test]
 async fn full_listener_evicts_unauthenticated_connections_of_every_kind() {
-    // Only an eviction can end a connection within the test's deadline.
+    // Make the timeouts so long that only an eviction can end a connection within the test's
+    // deadline.
     let never = std::time::Duration::from_secs(3600);
     let limits = Limits {
         connections_max: 2,
@@ -298,7 +299,8 @@ async fn full_listener_evicts_unauthenticated_connections_of_every_kind() {
 }
 
 async fn dial_until_refused(dial: impl AsyncFn() -> Option<DialError>) -> DialError {
-    // The limit triggers only if dials are faster than one per second.
+    // Allow many attempts, because the rate limit triggers only if the dials come faster than one
+    // per second.
     for _ in 0..100 {
         if let Some(refused) = dial().await {
             return refused;
@@ -323,7 +325,8 @@ async fn handshakes_are_rate_limited() {
 const PARTIAL_FRAME_BYTES: usize = 1_000_000;
 /// Connections that each send one partial frame.
 const CONNECTIONS: usize = 4;
-/// Enough for one partial frame but not for all, however the buffers grow.
+/// The memory budget. It is enough for one partial frame but not for all of them, regardless of how
+/// the buffers grow.
 const BUDGET_BYTES: usize = 3 << 20;
 
 #[tokio::test]

@@ -70,7 +70,8 @@ async fn plain_http3_request_gets_404_and_is_closed() {
     let (_endpoint, connection) = raw_h3_connection(&server).await;
     let _control = exchange_settings(&connection).await;
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
-    // HEADERS with GET, https and / of the static table of RFC 9204.
+    // A HEADERS frame with `GET`, `https` and `/`, encoded as indexes into the QPACK static table
+    // (RFC 9204).
     send.write_all(&[1, 5, 0, 0, 0xc0 | 17, 0xc0 | 23, 0xc0 | 1]).await.unwrap();
     let response = wait_for("a response", ConnectResponse::read(&mut receive)).await.unwrap_err();
     assert!(response.to_string().contains("404"), "{response}");
@@ -166,7 +167,8 @@ async fn connect_stream_closes_the_session() {
 async fn invalid_http3_settings_are_a_protocol_error() {
     let mut server = start().await;
     let invalid: [&[u8]; 4] = [
-        // A push stream; no settings; settings without WebTransport; an oversized frame.
+        // The cases are, in order: a push stream, a control stream without settings, settings
+        // without WebTransport, and an oversized frame.
         &[1, 1, 1, 1],
         &[0, 1, 0],
         &[0, 4, 0],
@@ -175,7 +177,8 @@ async fn invalid_http3_settings_are_a_protocol_error() {
     for bytes in invalid {
         let (_endpoint, connection) = raw_h3_connection(&server).await;
         for _ in 0..3 {
-            // The two QPACK streams may come first, so the server reads up to three.
+            // Send the bytes on three streams. The server reads up to three while it looks for the
+            // settings, because the two QPACK streams may come first.
             let mut stream = connection.open_uni().await.unwrap();
             let _ = stream.write_all(bytes).await;
         }
@@ -209,7 +212,8 @@ async fn only_web_transport_gets_the_hash_pinned_certificate() {
     assert_eq!(wait_for("an echo", conn.reader.next()).await.unwrap().unwrap(), "hello");
     let early = dial::web_transport(&server.tls, server.address, &[next]).await.unwrap_err();
     assert!(matches!(early, DialError::Untrusted { .. }), "{early:?}");
-    // Native clients verify against the CA, so they must get the other certificate.
+    // Native clients verify the certificate against the CA, so they must get the CA-signed
+    // certificate instead of the self-signed one for browsers.
     dial::quic(&server.tls, server.address).await.unwrap();
     server.browser_identity.rotate_if_due(super::support::NOW_MS + 10 * 24 * 3_600_000).unwrap();
     dial::web_transport(&server.tls, server.address, &[next]).await.unwrap();

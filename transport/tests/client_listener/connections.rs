@@ -151,7 +151,8 @@ async fn fragments_are_reassembled_around_a_ping() {
     use tokio::io::AsyncWriteExt;
     let server = start().await;
     let mut stream = super::support::raw_websocket(&server, "text").await;
-    // "hel" not final, a ping, "lo" final; masks of zeros leave the text readable.
+    // Three frames: a non-final fragment "hel", a ping, and the final fragment "lo". The masks are
+    // all zeros, so the text stays readable.
     stream.write_all(b"\x01\x83\0\0\0\0hel\x89\x80\0\0\0\0\x80\x82\0\0\0\0lo").await.unwrap();
     let mut socket = tokio_tungstenite::WebSocketStream::from_raw_socket(
         stream,

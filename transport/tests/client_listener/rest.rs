@@ -44,7 +44,7 @@ fn router() -> Router {
         .route("/large", get(|| async { vec![0_u8; (16 << 20) + 1] }))
 }
 
-/// Room in the memory budget for two requests without their bodies.
+/// The memory budget that two requests need, not counting their bodies.
 const OVERHEAD: usize = 64 << 10;
 
 #[tokio::test]
@@ -258,8 +258,9 @@ async fn read_head(stream: &mut (impl AsyncReadExt + Unpin)) {
     }
 }
 
-/// The server closes the connection before responding and stops listening, so a retry would wrongly
-/// report a definite failure.
+/// The server closes the connection before responding, and stops listening. If the client retried
+/// the write, the retry would fail to connect, and the client would wrongly report a definite
+/// failure.
 #[tokio::test]
 async fn write_lost_on_a_pooled_connection_has_unknown_outcome() {
     let (ca, _) = CertificateAuthority::create("test").unwrap();

@@ -69,7 +69,8 @@ async fn idle_http_connection_is_closed_gracefully() {
     let mut stream = raw_tls_stream(&server, &["http/1.1"]).await;
     stream.write_all(b"GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
-    // TLS clients report an EOF without close_notify as a truncation attack.
+    // This read fails unless the server has sent close_notify, because TLS clients report an EOF
+    // without it as a truncation attack.
     wait_for("the end of the stream", stream.read_to_end(&mut response))
         .await
         .expect("a TLS close_notify");
@@ -80,7 +81,8 @@ async fn idle_http_connection_is_closed_gracefully() {
 async fn quic_connection_without_a_stream_times_out() {
     let limits = Limits { first_request_timeout: SHORT, ..Limits::default() };
     let mut server = start_with_limits(limits).await;
-    // The server sees a stream only with its first frame, which is never sent.
+    // The server sees a QUIC stream only once the first frame arrives on it, and this client never
+    // sends one.
     let mut conn = dial::quic(&server.tls, server.address).await.unwrap();
     let end = wait_for("the close", conn.reader.next()).await;
     assert_eq!(end, Err(TransportError::Closed { code: 4408 }));
@@ -102,7 +104,8 @@ async fn client_that_answers_pings_stays_connected() {
     let mut server = start_with_limits(limits).await;
     let mut socket = tungstenite_client(&server, "text").await;
     for _ in 0..30 {
-        // These pings span twice the time until a close. The library answers them while reading.
+        // These 30 pings take twice as long as the server would wait before closing a silent
+        // connection. The library answers them while it reads.
         let ping = wait_for("a ping", socket.next()).await.unwrap().unwrap();
         assert!(matches!(ping, Message::Ping(_)), "{ping:?}");
     }

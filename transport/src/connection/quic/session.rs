@@ -28,8 +28,11 @@ use crate::{CloseReason, TransportError};
 /// Unidirectional streams that an HTTP/3 peer must be allowed to open: one control and two QPACK
 /// streams (RFC 9114, 6.2).
 pub(crate) const CONTROL_STREAMS: u32 = 3;
-/// The most bytes read for the settings, for the request, and for the capsules of a session. HTTP/3
-/// allows any number of padding frames among them, and no caller is charged for skipping those.
+/// The maximum number of bytes that are read for a session's settings. The same limit applies
+/// separately to its request and to its capsules.
+///
+/// A limit is needed because HTTP/3 allows any number of padding frames in these streams, and the
+/// work of skipping the padding is not charged to any client.
 pub(crate) const CONTROL_BYTES_MAX: u64 = 4 << 10;
 /// Maximum capsules per session. A well-behaved peer sends only one, to close it.
 const CAPSULES_MAX: usize = 64;
@@ -247,7 +250,8 @@ mod tests {
             bytes in prop::collection::vec(any::<u8>(), 0..200),
         ) {
             fuzz_session(&[&[selector], &bytes[..]].concat());
-            // Again, wrapped in the frame type that the parser expects.
+            // Test the same bytes again, this time wrapped in the frame type that the parser
+            // expects.
             let kind = [&[1][..], &[1], &[0, 4], &[0]][usize::from(selector)];
             let length = u16::try_from(bytes.len()).expect("short") | 0x4000;
             fuzz_session(&[&[selector], kind, &length.to_be_bytes(), &bytes[..]].concat());

@@ -25,7 +25,9 @@ const SEND_WINDOW_BYTES: u64 = 256 << 10;
 const DATAGRAM_BYTES: usize = 2 << 10;
 
 /// Returns the QUIC settings used by both client and server: idle timeout, keep-alive interval and
-/// flow control limits. Silence is detected much sooner, by the connection's reader.
+/// flow control limits.
+///
+/// The connection's reader detects a silent peer long before this idle timeout expires.
 pub(crate) fn transport_config(keepalive_timeout: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
     let idle = keepalive_timeout * (1 + SERVER_GRACE_TIMEOUTS);

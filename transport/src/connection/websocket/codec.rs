@@ -17,20 +17,24 @@ use crate::{
     connection::{CloseReason, FRAME_BYTES_MAX},
 };
 
-/// Maximum size of an outgoing WebSocket frame; larger messages are fragmented. A ping can only be
-/// sent between frames. The longest plain text still fits in one.
+/// Maximum size of an outgoing WebSocket frame. Larger messages are fragmented, because a ping can
+/// only be sent between frames. The longest plaintext message still fits in one frame.
 const SENT_FRAME_BYTES_MAX: usize = 80 << 10;
-/// A server sends at most this much data, or one frame, between two pings. The pongs show that the
-/// client is reading, however much the kernel and proxies have buffered.
+/// A server inserts a ping after sending at most this much data. If a single frame is larger, the
+/// ping follows that frame.
+///
+/// The pongs show that the client is reading, no matter how much data the kernel and proxies have
+/// buffered.
 const PING_SPACING_BYTES: usize = 32 << 10;
 /// Maximum size of the first message from an unauthenticated client. Later messages are limited by
 /// [`FRAME_BYTES_MAX`].
 ///
-/// Together these bound the memory of a connection: the limit covers all fragments of a message and
-/// is checked before each is read, and the buffer grows only as data arrives.
+/// These two limits bound the memory of a connection. Each applies to all fragments of a message
+/// together, and is checked before each fragment is read. In addition, the buffer grows only as
+/// data arrives.
 const FIRST_MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// Maximum fragments per message. This allows the largest message in 1 KiB fragments, smaller than
-/// any browser or proxy sends.
+/// Maximum fragments per message. This is enough to send the largest message in 1 KiB fragments,
+/// which is smaller than the fragments that any browser or proxy sends.
 const FRAGMENTS_MAX: u32 = 1024;
 const _: () = assert!(FIRST_MESSAGE_BYTES_MAX <= FRAME_BYTES_MAX);
 const _: () = assert!(FRAGMENTS_MAX as usize >= FRAME_BYTES_MAX / SENT_FRAME_BYTES_MAX);
@@ -185,7 +189,8 @@ impl Decoder {
                         "new message before the previous one ended",
                     ));
                 }
-                // The reverse is allowed: many libraries send JSON as binary messages.
+                // A text message on a binary connection is an error. The reverse is allowed,
+                // because many libraries send JSON as binary messages.
                 if data == Data::Text && self.encoding == Encoding::Binary {
                     return Err(TransportError::Protocol("text message on a binary connection"));
                 }
@@ -337,7 +342,7 @@ impl MaskPool {
     }
 }
 
-/// XORs with the mask, eight bytes at a time. Its own inverse.
+/// XORs `payload` with the mask, eight bytes at a time. The same operation both masks and unmasks.
 fn apply_mask(payload: &mut [u8], mask: [u8; 4]) {
     let [a, b, c, d] = mask;
     let wide = u64::from_ne_bytes([a, b, c, d, a, b, c, d]);

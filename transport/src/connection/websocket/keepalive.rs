@@ -1,16 +1,17 @@
 //! WebSocket keep-alive: when to ping an idle peer, when to time it out, and how many pings to
 //! accept.
 //!
-//! The server pings after two fifths of the timeout without input and repeats at that interval.
-//! After the full timeout it reports the client as silent, so that presence shows it as offline. It
-//! closes the connection only after [`SERVER_GRACE_TIMEOUTS`] further timeouts, because the ping may
-//! be queued behind a large frame on a slow link.
+//! The server pings when it has received nothing for two fifths of the timeout, and repeats at that
+//! interval. After the full timeout it reports the client as silent, so that presence shows the
+//! client as offline. It closes the connection only after [`SERVER_GRACE_TIMEOUTS`] further
+//! timeouts, because the ping may be queued behind a large frame on a slow link.
 //!
-//! A client pings after three fifths, so only if the server is late. It closes the connection after
-//! one timeout, because it can use another node.
+//! A client pings after three fifths of the timeout, which happens only if the server's ping is
+//! late. It closes the connection after one timeout, because it can use another node.
 //!
-//! Times come from the tokio clock. Pings go out up to a tenth of their interval early, on a grid
-//! that the connections of a thread share, so that one wakeup serves many idle connections.
+//! Times come from the tokio clock. Ping times are rounded down to a time grid that all connections
+//! of a thread share, so that one wakeup serves many idle connections. A ping may therefore go out
+//! up to a tenth of its interval early.
 
 use std::{
     future::Future,
@@ -55,7 +56,8 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new(role: Role, timeout: Duration, now: Instant) -> Self {
-        // 2 s and 3 s with the default timeout of 5 s.
+        // With the default timeout of 5 s, the ping interval is 2 s for a server and 3 s for a
+        // client.
         let (interval, grace) = match role {
             Role::Server => (timeout * 2 / 5, timeout * SERVER_GRACE_TIMEOUTS),
             Role::Client => (timeout * 3 / 5, Duration::ZERO),
@@ -87,7 +89,8 @@ impl KeepAlive {
     }
 
     pub(super) fn on_silence(&mut self, listener: Box<dyn Fn(bool) + Send>) {
-        // If the peer is silent already, the next check reports it.
+        // Reset the flag, so that if the peer is already silent, the next check reports that to the
+        // new listener.
         self.is_silent = false;
         self.listener = Some(SilenceListener(listener));
     }
@@ -114,8 +117,8 @@ impl KeepAlive {
     /// Returns true if a ping is due, or an error if the peer has timed out. Call it at
     /// `next_check`, after reading all available input.
     ///
-    /// A peer never times out before it was pinged, so a session that did not read for a while does
-    /// not blame the peer for its own stall.
+    /// A peer never times out before it has been pinged. So if the session itself stalled and did
+    /// not read for a while, that does not count against the peer.
     pub(super) fn check(&mut self) -> Result<bool, TransportError> {
         let now = Instant::now();
         let due = ping_time(self.last_received, self.interval);
@@ -136,7 +139,8 @@ impl KeepAlive {
     }
 }
 
-/// Returns the last point of this thread's grid that is at most `interval` after `since`.
+/// Returns the time for the next ping: `interval` after `since`, rounded down to the time grid that
+/// all connections of this thread share.
 fn ping_time(since: Instant, interval: Duration) -> Instant {
     thread_local! {
         // Per thread, because each simulation runs on its own thread with its own paused clock.
